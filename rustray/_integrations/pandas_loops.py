@@ -144,3 +144,16 @@ def table_groups(groups: Any) -> TableGroups | None:
     blocks = TableGroups(groups.obj.take(order), keys, np.cumsum([0, *lengths]))
     has_same_columns = blocks[-1][1].equals(group)  # the groupby may have selected some
     return blocks if has_same_columns else None
+
+
+def memory_of(value: Any) -> list[object] | None:
+    """Return the objects that a write into a table or into an array of pandas changes. Return None for other values."""
+    if type(value) in (pandas.DataFrame, pandas.Series):
+        return [block.values for block in value._mgr.blocks if block.values.size]
+    if isinstance(value, pandas.arrays.ArrowExtensionArray):  # Arrow's memory never changes
+        return []
+    if isinstance(value, pandas.api.extensions.ExtensionArray):
+        return [
+            getattr(value, name) for name in ("_ndarray", "_data", "_mask") if hasattr(value, name)
+        ] or None
+    return None

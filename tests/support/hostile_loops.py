@@ -13,6 +13,7 @@ import tempfile
 
 from rustray._base.errors import OptionError
 from rustray._runtime.cells.loop_check import EARLIER_ITERATION
+from rustray._ui.notebook.loops.replay import IN_TRY
 from tests.support import changing_values
 from tests.support.loops import assert_equal_variables, described
 from tests.support.loops_in_process import LocalNotebook
@@ -266,16 +267,23 @@ def hostile_loop(seed: int, *, with_tables: bool, with_libraries: bool = False) 
     return "\n".join([head, *(f"    {line}" for line in body), _TABLE_END if with_tables else ""])
 
 
-def _variables(cell: str, *, with_tables: bool, is_plain: bool) -> dict[str, str | None]:
+def setup_and_start(seed: int, *, with_tables: bool) -> tuple[str, str]:
+    """Return an earlier cell, and the lines above the loop. Half of the loops create their variables themselves."""
+    lines = _SETUP + (_TABLE_SETUP if with_tables else "")
+    return (lines, "") if seed % 4 < 2 else ("", lines)
+
+
+def _variables(cell: str, seed: int, *, with_tables: bool, is_plain: bool) -> dict[str, str | None]:
     with tempfile.TemporaryDirectory() as folder:
-        notebook = LocalNotebook(f"_folder = {folder!r}{_SETUP}{_TABLE_SETUP if with_tables else ''}")
+        setup, start = setup_and_start(seed, with_tables=with_tables)
+        notebook = LocalNotebook(f"_folder = {folder!r}{setup}")
         try:
             if is_plain:
-                notebook.run_plain(cell)
+                notebook.run_plain(start + cell)
             else:
-                notebook.run_loop(cell)
+                notebook.run_loop(start + cell)
         finally:
-            if with_tables:
+            if "file" in notebook.space:
                 notebook.space["file"].close()
         return described(notebook.space)
 
@@ -285,18 +293,18 @@ def _is_documented(error: Exception) -> bool:
     if isinstance(error, NameError):
         return EARLIER_ITERATION.format(error.name) in str(error)
     notes = " ".join(getattr(error, "__notes__", []))
-    return isinstance(error, ZeroDivisionError) and "`try` inside the loop" in notes
+    return isinstance(error, ZeroDivisionError) and IN_TRY in notes
 
 
 def outcome(seed: int, *, with_tables: bool, with_libraries: bool = False) -> str:
     """Return "equal", "refused", "raises" or "invalid". Raises for a wrong value, and for any other error."""
     cell = hostile_loop(seed, with_tables=with_tables, with_libraries=with_libraries)
     try:
-        expected = _variables(cell, with_tables=with_tables, is_plain=True)
+        expected = _variables(cell, seed, with_tables=with_tables, is_plain=True)
     except Exception:  # plain Python fails too, so there is nothing to compare
         return "invalid"
     try:
-        variables = _variables(cell, with_tables=with_tables, is_plain=False)
+        variables = _variables(cell, seed, with_tables=with_tables, is_plain=False)
     except OptionError:
         return "refused"
     except Exception as error:

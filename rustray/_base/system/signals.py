@@ -43,12 +43,18 @@ def signal_handlers(handlers: Mapping[signal.Signals, Handler]) -> Iterator[None
 
 
 @contextlib.contextmanager
-def delaying_interrupts() -> Iterator[None]:
-    """Let Ctrl-C or the stop button take effect only after the block."""
-    received = []
+def delaying_interrupts(*, only_first: bool = False) -> Iterator[None]:
+    """Let Ctrl-C or the stop button take effect only after the block. With `only_first`, a second one acts at once."""
+    received: list[int] = []
+
+    def delay(number: int, _frame: object) -> None:
+        if received and only_first:
+            raise KeyboardInterrupt
+        received.append(number)
+
     handlers: dict[signal.Signals, Handler] = {}
     if threading.current_thread() is threading.main_thread():  # no other thread is interrupted
-        handlers[signal.SIGINT] = lambda number, _frame: received.append(number)
+        handlers[signal.SIGINT] = delay
     with signal_handlers(handlers):
         yield
     if received:

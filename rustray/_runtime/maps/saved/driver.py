@@ -57,6 +57,10 @@ class SavedValues(Protocol):
         """Return the chunk for the next inputs. An input with a saved value is replaced by that value."""
         return Chunk(read.labels, [], indices, read.items, read.is_plain)
 
+    def end_inputs(self) -> None:
+        """The last chunk is about to be sent. Raises ResumeError."""
+        return
+
     def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
         """Take the ended elements of a report, before the state has them."""
         return

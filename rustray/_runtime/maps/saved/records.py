@@ -37,6 +37,21 @@ class CachedCell(NamedTuple):
     global_generators: Mapping[str, bytes]
 
 
+class PlannedWrites(NamedTuple):
+    """What a new attempt of a loop will write. Resume compares it with `Signature.write_lines` and `Written`."""
+
+    lines: tuple[str, ...] = ()
+    lists: dict[str, int] = {}
+    files: dict[str, int] = {}
+    has_database: bool = False
+
+
+LEFT_OUT = (
+    "it leaves out {} of the earlier run that wrote files, but whose results are not in the notebook. Loop over all "
+    "inputs with --resume, which computes only the missing ones. To give these results up, use --resume force."
+)
+
+
 class Destination(NamedTuple):
     """Where a run is saved. Without a `store`, the owner is on another machine, and uses the store there."""
 

@@ -11,6 +11,7 @@ from rustray._base.text import clock, counted
 from rustray._runtime.cells.map_owner import saved_runs_of
 from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.session import Session
+from rustray._runtime.maps.progress import MOVED_UP
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
@@ -50,6 +51,7 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
     stored = next((stored for stored in runs if stored.size), runs[0])
     run = stored.run
     state = ended_elements(access(partial(load_in_store, stored)))
+    state.set_run_id(run.id)
     if not state.done:
         reasons = missing_values(run, state.done) or "it has no elements"
         raise OptionError(
@@ -66,6 +68,8 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
     lines = [f"Fetched from the saved run of {clock(run.started)}: {assigned}."]
     if reasons := missing_values(run, state.done):
         lines.append(f"It has {counted(state.done, 'value')}, and lacks the others: {reasons}.")
+        if state.layout.collected:
+            lines[-1] += f" {MOVED_UP}"
     if stored is not runs[0]:
         lines.append(f"The newer run of {clock(runs[0].run.started)} has no saved values.")
     print("\n".join(lines))

@@ -1,120 +1,106 @@
-"""Writes the results of a large loop while it runs, so that a sum of arrays needs memory for only some of them.
+"""Writes the results of a loop as they arrive, if a second run of its cell begins anew.
 
-This is the one exception to "nothing is written after a failure", and so it has limits:
-
-1. The loop runs in the foreground, has only simple writes, and sums arrays or fills an array.
-2. It writes only into `new_variables`. So a failure damages nothing older, and each run of the cell begins anew.
-3. The writes are in order, and end at the first failure. The stop button never takes effect inside them.
+Writing always would be simpler, and a failed loop would always look like the plain one. But `--resume` replays all
+iterations. It would add rows to an older list or file twice, or read an array that the first attempt has changed. So
+such a loop waits with its writes until all iterations have succeeded.
 
 docs/internals/large-loops.md describes how the other processes free the written values.
 """
 
 from __future__ import annotations
 
-import ast
-from collections.abc import Sequence
+import itertools
+import time
+from collections.abc import Collection, Iterator
 from typing import Any
 
 from rustray._base.system.signals import delaying_interrupts
-from rustray._runtime.cells.shared_parts import is_array, parts_in
-from rustray._runtime.cells.snapshots import ChangedLater
+from rustray._base.text.hidden_names import is_hidden
 from rustray._runtime.maps.records import LARGE_LOOP_BYTES
 from rustray._runtime.maps.state import MISSING, MapState
-from rustray._ui.notebook.loops.replay import Replay, rows_of, split_row
-from rustray._ui.notebook.loops.syntax import write_of
+from rustray._ui.notebook.cell_options import RemoteOptions
+from rustray._ui.notebook.loops.inputs import LoopInputs
+from rustray._ui.notebook.loops.plan import Plan
+from rustray._ui.notebook.loops.replay import Replay, rows_of
 from rustray._ui.notebook.variables.replays import quoted
 
-WAITING = (
-    "Over 1 GiB of results wait for the end of the loop. To sum or fill arrays as their results arrive, {}."
-)
+PORTION_S = 0.2
+"""After writing for this long, the kernel sends inputs, updates the card, and obeys the stop button."""
+WAITING = "Over 1 GiB of results wait for the end of the loop. To write them as they arrive, {}."
+
+
+def needed_change(
+    plan: Plan,
+    inputs: LoopInputs,
+    options: RemoteOptions,
+    *,
+    new: Collection[str],
+    read_before: Collection[str],
+) -> str:
+    """Return what the user must change to get early writes, or "" if the loop has them.
+
+    `new` are the `new_variables`. The cell needs the older values of `read_before` to reach its first iteration.
+    """
+    if options.background:
+        return "run the cell without -b"
+    if options.wanted:
+        return "run the cell without -o"
+    if any(map(is_hidden, plan.results)):
+        return "write the comprehension as a `for` loop"
+    if inputs.may_see_writes:
+        return "loop over indexes, and not over a variable that the loop writes"
+    older = {*plan.body.collected, *inputs.rules.counters, *inputs.outputs}.difference(new)
+    older.update(set(plan.body.written_names).intersection(read_before))
+    if older:
+        return (
+            f"create {quoted(sorted(older))} above the loop in this cell, without a second name or a view: as a "
+            'number, list, dict, array or table, as a file with the mode "w", or as np.memmap(..., mode="w+")'
+        )
+    if plan.records.code and plan.changes_rows:
+        return "let its ordered lines only collect results, and move their other work below the loop"
+    return ""
 
 
 class EarlyWrites:
     """The early writes of one run. `step` follows each report of its job."""
 
     def __init__(self, state: MapState, replay: Replay, space: dict[str, Any]) -> None:
-        assert replay.plan is not None
         self._state = state
         self._replay = replay
         self._space = space
-        self._sums: set[str] = set()  # the texts of the writes that may add an array, as after `total = 0`
-        self._uses_arrays = False
-        self._searched = 0
-        for text in replay.plan.records.lines:
-            write = write_of(ast.parse(text).body[0])
-            if write is None or isinstance(write.statement, ast.Expr):
-                continue
-            self._uses_arrays |= _is_or_has_array(space.get(write.root.id))
-            if isinstance(write.statement, ast.AugAssign):
-                self._sums.add(text)
-        self._advice = self._needed_change()
-        # Ordered lines hide their sums, and no `step` looks at the values of a background run.
-        may_sum = replay.has_ordered_lines or (replay.is_in_background and self._sums)
-        if self._advice and (self._uses_arrays or may_sum):
-            state.set_memory_advice(WAITING.format(self._advice))
+        if replay.needed_change:
+            state.set_memory_advice(WAITING.format(replay.needed_change))
 
-    def _needed_change(self) -> str:
-        """Return what the user must change to get early writes, or ""."""
-        replay = self._replay
-        layout = self._state.layout
-        if replay.is_in_background:
-            return "run the cell without -b"
-        if not layout.has_only_writes:
-            return "run the cell without -o"
-        if replay.has_ordered_lines:
-            return "use only simple writes, such as total += image, and move the other lines below the loop"
-        if replay.inputs and replay.inputs.live:
-            return "loop over indexes, and not over a variable that the loop writes"
-        if older := sorted(set(layout.collected or ()) - replay.new_variables):
-            return (
-                f"create {quoted(older)} above the loop in this cell, as a number, array, list or dict without a "
-                'second name or a view. A memory map must be np.memmap(..., mode="w+")'
-            )
-        return ""
-
-    def step(self) -> None:
-        """Write the iterations before the first unfinished one. Raises the errors of the writes."""
+    def step(self) -> bool:
+        """Write some of the iterations before the first gap. Return whether more are ready. Raises their errors."""
         state = self._state
-        if state.result_bytes < LARGE_LOOP_BYTES or not self._has_used_arrays():
-            return
-        if self._advice:
-            state.set_memory_advice(WAITING.format(self._advice))
-        elif state.errors:
-            state.set_written(state.written, is_writing=False)
-        else:
-            stop = self._first_missing(state.written)
-            with delaying_interrupts():
-                try:
-                    self._replay.run_early(rows_of(state, state.layout.name, stop), self._space)
-                except Exception as error:
-                    state.fail(error)
-                    raise
-                finally:
-                    state.set_written(self._replay.written, is_writing=True)
+        if self._replay.needed_change or self._replay.has_failed:
+            return False
+        # Nothing could repair a half-written iteration. But a second interrupt must end an ordered line that hangs.
+        with delaying_interrupts(only_first=True):
+            try:
+                if self._is_ready(state.written):
+                    rows = rows_of(state, state.layout.name, self._portion())
+                    with self._replay.measuring(state.elapsed_s):
+                        self._replay.run_early(rows, self._space)
+            except Exception as error:
+                state.fail(error)
+                raise
+            finally:
+                continues = state.layout.keeps_errors or not state.errors
+                is_large = state.result_bytes >= LARGE_LOOP_BYTES
+                state.set_written(self._replay.written, is_writing=is_large and continues)
+        return self._is_ready(state.written)
 
-    def _first_missing(self, index: int) -> int:
-        values = self._state.values
-        while index < len(values) and values[index] is not MISSING:
-            index += 1
-        return index
-
-    def _has_used_arrays(self) -> bool:
-        """Return whether the writes use up arrays. A list keeps its items, so writing them early would free nothing."""
+    def _is_ready(self, index: int) -> bool:
         state = self._state
-        if self._sums and not self._uses_arrays:
-            first = len(state.layout.outputs) + 1
-            rows = (state.value(index) for indices in state.order[self._searched :] for index in indices)
-            self._uses_arrays = any(self._adds_array(row[first:]) for row in rows if row is not MISSING)
-            self._searched = len(state.order)
-        return self._uses_arrays
+        if index < len(state.values) and state.values[index] is not MISSING:
+            return True
+        return state.layout.keeps_errors and index in state.errors
 
-    def _adds_array(self, records: Sequence[Any]) -> bool:
-        return any(text in self._sums and _was_array(values[-1]) for text, values in split_row(records))
-
-
-def _was_array(operand: object) -> bool:
-    return is_array(operand.then if type(operand) is ChangedLater else operand)
-
-
-def _is_or_has_array(value: object) -> bool:
-    return any(is_array(part) and not part.dtype.hasobject for part in parts_in([value]))  # type: ignore[attr-defined]
+    def _portion(self) -> Iterator[int]:
+        deadline = time.monotonic() + PORTION_S
+        for index in itertools.takewhile(self._is_ready, itertools.count(self._state.written)):
+            yield index
+            if time.monotonic() > deadline:
+                return

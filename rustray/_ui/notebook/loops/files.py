@@ -1,6 +1,6 @@
 """Compares the files of a loop's ordered lines with the files of its workers.
 
-An ordered line runs after all workers. So a later iteration has not seen what the line writes, and the line sees what
+An ordered line runs later than in a plain loop. So a later iteration may miss what it writes, and it may see what
 later iterations have written. The same holds for the passes of an inner loop. The source cannot show this, because
 paths are computed and libraries open the files.
 """
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from rustray._runtime.cells.later_files import LaterUses, OpenFiles, open_outputs, position_in
 from rustray._runtime.fingerprints.files.element_files import is_of_user
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
-from rustray._runtime.fingerprints.files.stamps import FOLDER, WRITES, Stamps, Use
+from rustray._runtime.fingerprints.files.stamps import FOLDER, WRITES, Paths, Stamps, Use
 from rustray._ui.notebook.loops.ordered import Step
 
 WRITTEN_TOO_LATE = (
@@ -41,6 +41,7 @@ class OrderedFiles:
     def __init__(self, of_workers: Mapping[int, Stamps], later_uses: Mapping[int, LaterUses]) -> None:
         self._of_workers = of_workers
         self._later_uses = later_uses
+        self.appended: set[str] = set()
         # The first iteration whose ordered lines have done so, by path.
         self._written: dict[str, int] = {}
         self._read: dict[str, int] = {}
@@ -48,32 +49,49 @@ class OrderedFiles:
         self._lines_before_write: dict[tuple[int, str], int] = {}
         self._lines_before_read: dict[tuple[int, str], int] = {}
 
+    @property
+    def written(self) -> set[str]:
+        return set(self._written)
+
     @contextlib.contextmanager
-    def observing(self, space: Mapping[str, object], step: Callable[[], Step]) -> Iterator[None]:
-        """Observe the ordered lines in this block. `step` returns for what they run at the moment."""
-        batch = BatchFiles(Observer(is_copy=False, waits=False))
-        # A write into a file that is open already has no event, so it counts for the first iteration.
-        positions = {handle: position_in(handle) for handle in open_outputs(space)}
-        paths = batch.observer.paths
-        # A database is only `PASSED`. Workers often read one table, while an ordered line fills another.
-        inputs = {path for stamps in self._of_workers.values() for use, path in stamps if use is Use.READ}
+    def watching_handles(self, variables: Mapping[str, object], *, with_hidden: bool) -> Iterator[None]:
+        """A write into a file that is open already has no event, so it counts for the first iteration.
+
+        `with_hidden` includes the files inside other objects, such as a logger. That needs all files of the workers.
+        """
+        paths = Paths(os.getcwd())
+        positions = {handle: position_in(handle) for handle in open_outputs(variables)}
+        inputs = set()
+        if with_hidden:
+            # A database is only `PASSED`. Workers often read one table, while an ordered line fills another.
+            inputs = {path for stamps in self._of_workers.values() for use, path in stamps if use is Use.READ}
         open_inputs = OpenFiles(list(map(paths.whole, inputs)))
-        numbers: dict[Step, int] = {}
         try:
-            with batch.element(lambda: numbers.setdefault(step(), len(numbers))):
-                yield
+            yield
         finally:
             for handle, before in positions.items():
                 if position_in(handle) != before:
                     self._written[paths.short(os.fsdecode(handle.name))] = 0
             for path in open_inputs.changed():
                 self._written[paths.short(path)] = 0
+
+    @contextlib.contextmanager
+    def observing(self, step: Callable[[], Step]) -> Iterator[None]:
+        """Observe the ordered lines in this block. `step` returns for what they run at the moment."""
+        batch = BatchFiles(Observer(is_copy=False, waits=False))
+        numbers: dict[Step, int] = {}
+        try:
+            with batch.element(lambda: numbers.setdefault(step(), len(numbers))):
+                yield
+        finally:
             steps = list(numbers)
             for number, files in sorted(batch.elements.items()):
                 self._add_step(steps[number], files.stamps(has_unseen_writes=True))
 
     def _add_step(self, step: Step, stamps: Stamps) -> None:
         for use, path in _files_in(stamps):
+            if use is Use.APPENDED:
+                self.appended.add(path)
             if use in WRITES:
                 self._written.setdefault(path, step.iteration)
                 self._lines_before_write.setdefault((step.iteration, path), step.lines)

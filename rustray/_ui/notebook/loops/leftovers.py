@@ -13,10 +13,14 @@ from typing import Any
 
 from rustray._runtime.cells.leftovers import Leftovers
 from rustray._runtime.cells.variables.records import Reason, WaitingSummary
+from rustray._runtime.fingerprints.values.comparison import listed
 from rustray._ui.notebook.loops.inputs import LoopInputs
 from rustray._ui.notebook.loops.plan import Plan
+from rustray._ui.notebook.loops.replay import Replay
 from rustray._ui.notebook.loops.scope import UNKNOWN
+from rustray._ui.notebook.loops.second_run import file_of, is_result
 from rustray._ui.notebook.variables.arrival import load_bundle
+from rustray._ui.notebook.variables.replays import quoted
 from rustray._ui.notebook.variables.waiting import LoopVariables, waiting_table
 
 NOT_RETURNED = (
@@ -24,6 +28,7 @@ NOT_RETURNED = (
     "value, read it below the loop, in the same cell"
 )
 HAS_FAILED = "That loop has failed or was stopped"
+IS_REFUSED = "That loop was refused, so its results may be wrong"
 
 
 def _unwritten(plan: Plan, kept: Collection[str]) -> set[str]:
@@ -59,6 +64,34 @@ def remove_after_failure(space: dict[str, Any], name: str, plan: Plan, *, kept: 
     """Remove the variables of the iterations. The user would take their older values for those of the failure."""
     own = {variable for variable in plan.own if not variable.startswith("__cell")}
     _remove(space, name, own.difference(kept, plan.results, plan.growing), HAS_FAILED)
+
+
+def remove_after_refusal(space: dict[str, Any], name: str, replay: Replay) -> str:
+    """Remove the results of a refused loop, because they may be wrong. Return what the user must know, or "".
+
+    An older variable has other data too, and a `finally` may still need a file. So these are only named.
+    """
+    plan = replay.plan
+    assert plan is not None
+    if not (replay.written or replay.has_failed):
+        return ""
+    written = {variable for variable in space.keys() & plan.body.written_names if is_result(space[variable])}
+    files = {variable: file for variable in written if (file := file_of(space[variable])) is not None}
+    older = written.intersection(plan.body.collected) - replay.new_variables - files.keys()
+    removed = sorted(
+        variable for variable in written - older - files.keys() if not variable.startswith("__cell")
+    )
+    _remove(space, name, removed, IS_REFUSED)
+    sentences = []
+    if removed:
+        sentences.append(
+            f"The notebook has removed {quoted(removed)}, because the written values may be wrong."
+        )
+    if older:
+        sentences.append(f"Do not use the present values of {quoted(sorted(older))}.")
+    if paths := sorted({str(file.name) for file in files.values()} | replay.written_paths):
+        sentences.append(f"Do not use the new content of {listed(paths)}.")
+    return " ".join(sentences)
 
 
 def _remove(space: dict[str, Any], name: str, variables: Iterable[str], reason: str) -> None:

@@ -6,8 +6,10 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from weakref import WeakKeyDictionary
 
-from rustray._base.errors import OptionError
+from rustray._base.errors import OptionError, ResumeError
+from rustray._base.text import counted
 from rustray._runtime.maps.records import Status
+from rustray._runtime.maps.saved.records import LEFT_OUT
 from rustray._runtime.maps.state import MapState
 
 
@@ -32,11 +34,14 @@ class PendingWrites:
         Whether this kernel has started the run with `-b`. Only then does `%rustray get` replay it without its name.
     assigned
         The variables that the notebook has assigned since the start of the run, or since its failed replay.
+    unwritten
+        See `Written`.
     """
 
     identity: str = ""
     is_in_background: bool = False
     assigned: set[str] = field(default_factory=set)
+    unwritten: list[int] = field(default_factory=list)
 
     def pending_variables(self, state: MapState) -> set[str]:
         """Return the variables into which `%rustray get` would write without the name of this run."""
@@ -76,6 +81,13 @@ class Replays:
                 f"%%remote --resume: the finished iterations are in {quoted(names)} already, "
                 f"and would be added again. Create {quoted(names)} as before the loop, and run this cell again."
             )
+
+    def check_left_out(self, for_line: str) -> None:
+        """A resumed loop has no inputs, and so no run that could raise this ResumeError."""
+        for state, replay in self._waiting.items():
+            if state.layout.loop == for_line and replay.unwritten:
+                reason = LEFT_OUT.format(counted(len(replay.unwritten), "input"))
+                raise ResumeError(f"{state.layout.name} was not resumed, because {reason}")
 
     def add(self, state: MapState, replay: PendingWrites) -> None:
         """Add a new run. It replaces the earlier runs of its cell, whose values it may take over.

@@ -32,7 +32,10 @@ def replayed(in_worker: str, ordered: str) -> OrderedFiles:
         with workers.element(lambda: space["i"]):
             exec(f"for i in range(3): {in_worker}", space)
         files = OrderedFiles(workers.report(range(3)).own, later_uses={})
-        with files.observing(space, lambda: Step(space["i"], lines=0)):
+        with (
+            files.watching_handles(space, with_hidden=True),
+            files.observing(lambda: Step(space["i"], lines=0)),
+        ):
             exec(f"for i in range(3): {ordered}", space)
     return files
 

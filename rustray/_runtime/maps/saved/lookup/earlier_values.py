@@ -22,6 +22,7 @@ import shlex
 from collections import defaultdict
 
 from rustray._base.errors import ResumeError
+from rustray._base.text import counted
 from rustray._integrations.ipykernel import is_interactive
 from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.program_identity import PROCESS_ID, this_program
@@ -36,10 +37,12 @@ from rustray._runtime.maps.driver.options import Resume
 from rustray._runtime.maps.random_numbers import OTHER_STREAMS
 from rustray._runtime.maps.records import Origin
 from rustray._runtime.maps.saved.entries import SavedElement
+from rustray._runtime.maps.saved.lookup.earlier_writes import WRITES_AGAIN, longer_lists, objections_to_writes
 from rustray._runtime.maps.saved.lookup.lookup import Lookup
 from rustray._runtime.maps.saved.lookup.resumed import ResumedValues
+from rustray._runtime.maps.saved.records import LEFT_OUT, PlannedWrites
 from rustray._runtime.maps.saved.writing.cache import noting
-from rustray._runtime.maps.saved.writing.resume import Candidate, EarlierRuns, has_same_code
+from rustray._runtime.maps.saved.writing.resume import Candidate, EarlierRuns, SourceRun, has_same_code
 from rustray._runtime.maps.saved.writing.scripts import this_script
 from rustray._storage.durable.runs import Signature
 
@@ -58,7 +61,15 @@ class EarlierValues:
     If resume `is_requested`, call `prepare`, `open` and `report_refusal` in this order, and then `take` for each chunk.
     """
 
-    def __init__(self, lookup: Lookup, series: str, resume: Resume, resumed: ResumedValues) -> None:
+    def __init__(
+        self,
+        lookup: Lookup,
+        series: str,
+        resume: Resume,
+        resumed: ResumedValues,
+        writes: PlannedWrites | None,
+    ) -> None:
+        self._writes = writes or PlannedWrites()
         self.runs = EarlierRuns(lookup.store, series)
         self._is_forced = resume == "force"
         self.is_requested = resume is True or self._is_forced
@@ -218,6 +229,10 @@ class EarlierValues:
         """Raise ResumeError if there are objections to these values, unless the map has "force"."""
         objections: dict[str, str] = {}
         sources = set()
+        for source in {candidate.source for candidate in kept.values()}:
+            if of_writes := self._objections_to_writes(source):
+                objections |= of_writes
+                sources.add(source)
         for candidate in kept.values():
             if of_value := self._objections(candidate):
                 objections |= of_value
@@ -235,11 +250,32 @@ class EarlierValues:
             ("--resume", "--resume force") if self._lookup.is_cell else ("resume", 'resume="force"')
         )
         advice = "".join(dict.fromkeys(objections.values()))
+        problem = "it would add rows twice" if advice == WRITES_AGAIN else "its saved values may be outdated"
         raise ResumeError(
-            f"{self._lookup.state.layout.name} was not resumed, because its saved values may be outdated: "
+            f"{self._lookup.state.layout.name} was not resumed, because {problem}: "
             f"{listed(list(objections))}. To keep them, use {force}. "
             f"To compute all values again, run it once without {option}.{advice}"
         )
+
+    def _objections_to_writes(self, source: SourceRun) -> dict[str, str]:
+        """Raises ResumeError for a list, because the user can always create it again."""
+        for name in longer_lists(self._writes, source.written):
+            raise ResumeError(
+                f"{self._lookup.state.layout.name} was not resumed, because `{name}` is longer than at the start of "
+                f"the earlier run, which has written into it. The finished iterations would be added again. Create "
+                f"`{name}` as for that run, or run the cell without --resume."
+            )
+        signature = source.stored.state.signature
+        return objections_to_writes(self._writes, source.written, signature.write_lines if signature else ())
+
+    def check_left_out(self) -> None:
+        """Call this after the last input. Raises ResumeError if a loop takes unwritten iterations for complete."""
+        left_out = {name for source in self.runs.with_unwritten() for name in source.unwritten}
+        if left_out and not self._is_forced:
+            reason = LEFT_OUT.format(counted(len(left_out), "input"))
+            raise ResumeError(f"{self._lookup.state.layout.name} was not resumed, because {reason}")
+        with noting(self._lookup.note, NOT_RECORDED):
+            self.runs.give_up_unwritten()
 
     def _objections(self, candidate: Candidate) -> dict[str, str]:
         """Return the reasons why a value needs "force", each with its further advice for the error."""
@@ -277,6 +313,7 @@ class EarlierValues:
             seeds=self._lookup.splitter.saved_seeds(),
             resumes=self.is_requested,
             loop_seeds={module: str(seed) for module, seed in loop_seeds.items()},
+            write_lines=self._writes.lines,
         )
 
     def note_success(self) -> None:

@@ -96,7 +96,7 @@ class SavedMapValues:
         self._lookup = lookup
         self._resumed = ResumedValues()
         self._cached: CachedValues | None = None
-        self._earlier = EarlierValues(lookup, destination.series, resume, self._resumed)
+        self._earlier = EarlierValues(lookup, destination.series, resume, self._resumed, spec.work.writes)
         self._given: GivenValues | None = None
         self._bounds_memory = spec.layout.has_only_writes and spec.map_options.block
         self._earlier.runs.leaves_values_on_disk = self._bounds_memory
@@ -179,6 +179,9 @@ class SavedMapValues:
         if self._describes_at_once:
             self._describer.send(self._completing(send_with_chunk))
         return chunk
+
+    def end_inputs(self) -> None:
+        self._earlier.check_left_out()
 
     def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
         """Return the chunk without the inputs that have a value: from the cache, or else from an earlier run."""

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from rustray._runtime.client.notebook_identity import adoption_hint
+from rustray._runtime.fingerprints.files.element_files import has_written_file
 from rustray._runtime.fingerprints.files.verdicts import SAME, Manifest, State, Verdict, worst
 from rustray._runtime.fingerprints.values.comparison import SHARING, differences, listed, title_of
 from rustray._runtime.fingerprints.values.fingerprints import IGNORE_PART, VERSION_PART, Key
@@ -43,7 +44,9 @@ from rustray._storage.durable.runs import (
     RunStore,
     Signature,
     StoredRun,
+    Written,
     read_all,
+    save_written,
     series_of,
 )
 
@@ -103,6 +106,9 @@ class SourceRun:
         Whether it has succeeded with `cache` and `resume`, and so counts as a part of the cache.
     accepted
         The hashes of the edited code for which "force" has kept its values.
+    written, unwritten
+        What the kernel has written for a loop, or None. The ids of the inputs in `Written.unwritten`, until the new
+        map has them too.
     """
 
     stored: StoredRun
@@ -110,6 +116,8 @@ class SourceRun:
     edit: str
     is_cached: bool
     accepted: set[bytes] = field(default_factory=set)
+    written: Written | None = None
+    unwritten: set[bytes] = field(default_factory=set)
 
     @cached_property
     def allows_repair(self) -> bool:
@@ -260,6 +268,10 @@ class EarlierRuns:
         stored = source.stored
         if not source.allows_repair:
             source.accepted = self._access(partial(_read_accepted, stored.folder))
+        has_writes = bool(stored.state.layout.get("collected")) and not stored.has_succeeded
+        if has_writes:
+            source.written = self._access(partial(_read_written, stored.folder))
+        unwritten = set(source.written.unwritten if source.written else ())
         candidates: dict[int, tuple[bytes, Candidate]] = {}
         with_values = not self.leaves_values_on_disk or stored.size <= LARGE_LOOP_BYTES
         for segment in self._access(partial(list_segments, stored.folder, with_values=with_values)):
@@ -279,6 +291,10 @@ class EarlierRuns:
                     if type(value) is ValueOnDisk:
                         self._on_disk.add(record.id)
                         self.largest_on_disk = max(self.largest_on_disk, value.size)
+                    # A killed kernel leaves no record, and its variables have ended with it.
+                    is_lost = has_writes and source.written is None and has_written_file(record.files.stamps)
+                    if is_lost or index in unwritten:
+                        source.unwritten.add(segments.input_id(segment.names[at]))
                     code = segment.codes.get(index, b"")
                     candidates[index] = addresses[at], Candidate(record, source.verdict, origin, code, source)
         if self._orphans:
@@ -339,6 +355,8 @@ class EarlierRuns:
         `judge` compares the recorded files of values with the present files. Each value is given out once, so that
         equal inputs, such as the replicates of a simulation, keep their different results.
         """
+        for source in self.with_unwritten():
+            source.unwritten -= {segments.input_id(key.name) for key in keys.values()}
         wanted = set(addresses.values())
         if self._orphans or this_script.taken:
             self._read_orphans(wanted)
@@ -371,6 +389,15 @@ class EarlierRuns:
                 taken[index] = candidate
                 self._note_taken(candidate)
         return taken
+
+    def with_unwritten(self) -> list[SourceRun]:
+        return [source for source in self._unfinished if source.unwritten]
+
+    def give_up_unwritten(self) -> None:
+        """Record the answer "force", so that the next map need not repeat it."""
+        for source in self.with_unwritten():
+            written = replace(source.written or Written(), unwritten=[])
+            self._access(partial(save_written, source.stored.run.id, written))
 
     def with_values(self, taken: Mapping[int, Candidate]) -> Mapping[int, Candidate]:
         """Load the values that have stayed on the disk. Leave out those that another program has removed since."""
@@ -503,6 +530,10 @@ def _inputs_of(folders: list[RunFolder], _store: RunStore) -> list[dict[bytes, b
 def _mark_refused(folders: list[RunFolder], _store: RunStore) -> None:
     for folder in folders:
         folder.mark(REFUSED)
+
+
+def _read_written(folder: RunFolder, _store: RunStore) -> Written | None:
+    return folder.written()
 
 
 def _read_accepted(folder: RunFolder, _store: RunStore) -> set[bytes]:

@@ -1,0 +1,207 @@
+"""What a loop leaves after a failure or a stop, and that its second run loses and doubles nothing."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.hostile_loops import hostile_loop, setup_and_start
+from tests.support.loops import assert_equal_variables, run_fresh, variables
+from tests.support.notebook import Notebook
+
+SETUP = """
+import os, signal, sqlite3, time
+from pathlib import Path
+_kernel = os.getpid()
+def fit(x, bad):
+    return 1 // int(x != bad) * 10 * x
+def stop(x, bad):
+    if x == bad:
+        time.sleep(0.1)
+        os.kill(_kernel, signal.SIGINT)
+        time.sleep(600)
+"""
+APPEND = "for x in range(6):\n    ys.append(fit(x, BAD))"
+ALL = "[0, 10, 20, 30, 40, 50]"
+
+
+@pytest.fixture
+def name(notebook: Notebook, tmp_path: Path) -> Iterator[str]:
+    """The name for the runs of a test. The notebook has `SETUP`, and works in an empty folder."""
+    before = run_fresh(notebook, "os.getcwd()", line="", setup=SETUP).value
+    notebook.run(f"os.chdir({str(tmp_path)!r})")
+    yield tmp_path.name
+    notebook.run(f"import os; os.chdir({before})")
+
+
+def failing(name: str, cell: str, options: str = "") -> str:
+    return f"%%remote --map --name {name} {options}\n{cell.replace('BAD', '3')}"
+
+
+def resumed(name: str, cell: str, options: str = "") -> str:
+    return f"%%remote --map --name {name} --resume {options}\n{cell.replace('BAD', 'None')}"
+
+
+def test_a_new_list_has_the_first_iterations_and_get_names_the_gap(notebook: Notebook, name: str) -> None:
+    cell = f"ys = []\n{APPEND}"
+    assert "written the first 3 iterations into ys" in notebook.run(failing(name, cell)).error
+    assert notebook.run("ys").value == "[0, 10, 20]"
+    shown = notebook.run(f"%rustray get {name}\nys")
+    assert shown.value == "[0, 10, 20, 40, 50]"
+    assert "missing: x=3. In a list, later items have moved up." in shown.text["stdout"]
+    assert "1 computed" in notebook.run(resumed(name, cell)).card
+    assert notebook.run("ys").value == ALL
+
+
+def test_an_older_list_waits(notebook: Notebook, name: str) -> None:
+    notebook.run("ys = []")
+    assert "Nothing is written into ys" in notebook.run(failing(name, APPEND)).error
+    assert notebook.run(resumed(name, f"{APPEND}\nys")).value == ALL
+
+
+def test_the_stop_button_leaves_the_first_iterations(notebook: Notebook, name: str) -> None:
+    cell = """ys = []
+for x in range(6):
+    time.sleep(600 if x == 3 else 0.3)
+    ys.append(x)
+    print(len(ys), "in")"""
+    running = notebook.start(failing(name, cell))
+    notebook.read_text("3 in")
+    notebook.interrupt()
+    assert notebook.finish(running).kind == "KeyboardInterrupt"
+    assert notebook.run("ys").value == "[0, 1, 2]"
+
+
+def test_a_typo_does_not_wait_for_later_iterations(notebook: Notebook, name: str) -> None:
+    cell = "ys = []\nfor x in range(6):\n    y = time.sleep(600 if x else 0)\n    ys.apend(y)"
+    assert notebook.run(failing(name, cell)).kind == "AttributeError"
+
+
+def test_resume_refuses_a_list_that_begins_longer(notebook: Notebook, name: str) -> None:
+    cell = f"ys = list(earlier)\n{APPEND}"
+    notebook.run("earlier = []")
+    notebook.run(failing(name, cell))
+    notebook.run("earlier = ys")
+    assert "`ys` is longer" in notebook.run(resumed(name, cell)).error
+    notebook.run("earlier = []")
+    assert notebook.run(resumed(name, f"{cell}\nys")).value == ALL
+
+
+def test_a_late_refusal_removes_the_written_variables(notebook: Notebook, name: str) -> None:
+    cell = """ys, seen = [], []
+with open("rows", "w") as file:
+    for x in range(6):
+        time.sleep(0.4)
+        x == 5 and list.append(seen, x)
+        ys.append(x)
+        file.write("row")"""
+    refusal = notebook.run(failing(name, cell)).text["stderr"]
+    assert "has removed `ys`" in refusal and "new content of rows" in refusal
+    assert notebook.run("'ys' in globals()").value == "False"
+
+
+def test_the_advice_for_a_write_in_a_try_works(notebook: Notebook, name: str) -> None:
+    cell = """table, bad = np.zeros((4, 3)), []
+for i in range(4):
+    {}
+    try:
+        table[i] = {}
+    except ValueError:
+        bad.append(i)
+bad, float(table.sum())"""
+    value = "np.full(2 if i == 2 else 3, fit(i, None))"
+    assert "a `try` of its own" in notebook.run(failing(name, cell.format("", value))).error
+    assert notebook.run(failing(name, cell.format(f"y = {value}", "y"))).value == "([2], 120.0)"
+
+
+def test_resume_does_not_skip_inputs_with_unwritten_results(notebook: Notebook, name: str) -> None:
+    cell = """with open("summary", "a") as summary:
+    for x in {}:
+        y = fit(x, BAD)
+        Path(f"out{{x}}").write_text(str(y))
+        summary.write(str(x))"""
+    skipping = cell.format('[x for x in range(6) if not Path(f"out{x}").exists()]')
+    assert "the files are written, but not the results" in notebook.run(failing(name, skipping)).error
+    refused = notebook.run(resumed(name, skipping))
+    assert refused.kind == "ResumeError" and "Loop over all inputs" in refused.error
+    assert "1 computed" in notebook.run(resumed(name, cell.format("range(6)"))).card
+    assert notebook.run("Path('summary').read_text()").value == "'012345'"
+
+
+def test_a_loop_that_only_writes_files_may_skip_them(notebook: Notebook, name: str) -> None:
+    cell = "for x in [x for x in range(6) if not Path(str(x)).exists()]:\n    Path(str(x)).write_text(str(fit(x, BAD)))"
+    assert "not the results" not in notebook.run(failing(name, cell)).error
+    assert not notebook.run(resumed(name, cell)).error
+
+
+@pytest.mark.parametrize(
+    ("start", "line", "count"),
+    [
+        ("out = open('rows', 'a')", "out.write('r')", "out.tell()"),
+        (
+            "out = sqlite3.connect('rows', isolation_level=None)\nout.execute('create table if not exists t (y)')",
+            "out.execute('insert into t values (?)', [y])",
+            "len(out.execute('select * from t').fetchall())",
+        ),
+    ],
+)
+def test_only_force_appends_rows_again(
+    notebook: Notebook, name: str, start: str, line: str, count: str
+) -> None:
+    cell = f"{start}\nfor x in range(6):\n    y = fit(x, BAD)\n    {line}\nrows = {count}\nout.close()\nrows"
+    assert notebook.run(failing(name, cell, "--keep-errors")).value == "5"
+    refused = notebook.run(resumed(name, cell))
+    assert refused.kind == "ResumeError" and "writes the finished rows again" in refused.error
+    assert notebook.run(resumed(name, cell, "force")).value == "11"
+
+
+def test_resume_never_runs_the_old_line(notebook: Notebook, name: str) -> None:
+    notebook.run("ys = [0] * 6")
+    cell = "for x in range(6):\n    ys[{}] = fit(x, None)"
+    assert notebook.run(failing(name, cell.format("x + 1"))).kind == "IndexError"
+    refused = notebook.run(resumed(name, cell.format("x"))).error
+    assert "`ys[x + 1] = ...` has changed" in refused and "without --resume" in refused
+
+
+def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> str:
+    """Let a random loop fail or stop, and resume it. Return how it has ended, and raise for a wrong value."""
+    choice = random.Random(seed)
+    with_tables = choice.random() < 0.3
+    setup, start = setup_and_start(seed, with_tables=with_tables)
+    loop = hostile_loop(seed, with_tables=with_tables)
+    trap, first_bad = choice.choice([("fit", 0), ("fit", 0), ("stop", 2)])  # one head repeats 0 and 1
+    cell = start + loop.replace("    y = solve(x)\n", f"    {trap}(i, BAD)\n    y = solve(x)\n", 1)
+
+    def run_first(line: str, bad: str) -> str:
+        own = folder / f"{seed}_{bool(line)}"
+        own.mkdir()
+        return run_fresh(
+            notebook, cell.replace("BAD", bad), line=line, setup=f"_folder = {str(own)!r}{SETUP}{setup}"
+        ).error
+
+    if run_first("", "None"):
+        return "invalid"
+    expected = variables(notebook)
+    error = run_first(f"%%remote --map --name {name}", str(choice.randint(first_bad, 4)))
+    if not error:
+        return "nothing to resume"
+    shown = notebook.run(f"%%remote --map --name {name} --resume\n{cell.replace('BAD', 'None').strip()}")
+    if shown.error or "UsageError" in shown.text["stderr"]:
+        assert shown.kind in ("", "ResumeError", "MapError", "NameError", "ZeroDivisionError"), shown.error
+        return f"refused: {shown.kind or shown.text['stderr'][-90:]}"
+    assert_equal_variables(variables(notebook), expected, loop)
+    return "equal after early writes" if "has written the first" in error else "equal"
+
+
+@pytest.mark.parametrize("first", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(25, 500, 25))])
+def test_random_loops_are_equal_or_refused_after_resume(
+    notebook: Notebook, first: int, tmp_path: Path
+) -> None:
+    seeds = range(first, first + 25)
+    outcomes = Counter(resumed_outcome(notebook, f"random{seed}", seed, tmp_path) for seed in seeds)
+    print(outcomes)
+    assert outcomes["equal"] + outcomes["equal after early writes"] >= 10, outcomes
