@@ -232,8 +232,8 @@ all_parts=(source notebook maps cluster libraries soak slurm engines ssh)
 paths_of() {
     case "$1" in
         source) say tests/{coverage,docs,editors} ;;
-        notebook) say tests/{browser,end_to_end,integration/notebook,jupyter_server} tests/unit/{ui,runtime/cells} ;;
-        maps) say tests/integration/maps tests/unit/runtime/{fingerprints,maps} ;;
+        notebook) say tests/{browser,end_to_end,integration/notebook,jupyter_server} tests/unit/{cells,loops,ui} ;;
+        maps) say tests/integration/maps tests/unit/{maps,runtime/fingerprints} ;;
         cluster) say tests ;;
         libraries) say tests/{differential,integration/programs} tests/unit/{integrations,pickling} ;;
         soak) say tests/integration/notebook/test_soak.py ;;

@@ -22,13 +22,13 @@ from typing import Any
 
 from rustray._base.errors import ActorDiedError, SerializationError
 from rustray._base.model.options import ActorOptions
+from rustray._pools.chunks import Call
+from rustray._pools.sending import PackedChunk, Submission
+from rustray._pools.sizes import capacity, wait_for_first_node
+from rustray._pools.workers import ActorWorkers
 from rustray._runtime.api.connect import init
 from rustray._runtime.api.core import get, wait
 from rustray._runtime.client.session import current_or_none
-from rustray._runtime.pools.chunks import Call
-from rustray._runtime.pools.sending import PackedChunk, Submission
-from rustray._runtime.pools.sizes import capacity, wait_for_first_node
-from rustray._runtime.pools.workers import ActorWorkers
 
 __all__ = ["Pool", "TimeoutError"]
 

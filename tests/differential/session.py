@@ -159,7 +159,7 @@ class Session:
         source = f"got = rustray.map(lambda x: f(x), {inputs}, resume=True, {options})"
         if event == "nothing":
             source += (
-                "\nfrom rustray._runtime.maps import progress"
+                "\nfrom rustray._maps import progress"
                 "\nassert 'kept from before the code changed' in progress.summary(got._state), "
                 "progress.sentences(got._state)"
             )

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 import rustray
-from rustray._runtime.maps.saved.writing.segments import saved_addresses
+from rustray._maps.saved.writing.segments import saved_addresses
 from rustray._storage.durable.runs import RunStore
 from rustray._ui.notebook.line_commands.run_list import RunList
 from rustray.errors import SessionError

@@ -142,7 +142,7 @@ def test_free_resources(cluster: Any, tmp_path: Path) -> None:
 
 
 def test_a_task_may_end_while_its_slot_is_released(cluster: Any) -> None:
-    from rustray._runtime.engines.dask_engine import DaskEngine
+    from rustray._engines.dask_engine import DaskEngine
 
     def release_too_late() -> None:
         worker = distributed.get_worker()

@@ -51,7 +51,7 @@ def test_a_program_starts_its_own_cluster(engine: str, package: str, tmp_path: P
 @pytest.mark.linux
 def test_a_local_cluster_of_dask_leaves_no_semaphores() -> None:
     pytest.importorskip("distributed")
-    from rustray._runtime.engines.dask_connect import _local_cluster
+    from rustray._engines.dask_connect import _local_cluster
 
     earlier = set(psutil.Process().children())  # the cluster of other tests is still running
     with _local_cluster(1):
@@ -82,7 +82,7 @@ def test_a_server_that_ray_cannot_start_is_tried_again(
     failure: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ray = pytest.importorskip("ray")
-    from rustray._runtime.engines import ray_connect
+    from rustray._engines import ray_connect
 
     answers = [failure, None]
 
@@ -97,7 +97,7 @@ def test_a_server_that_ray_cannot_start_is_tried_again(
 
 def test_a_failed_start_ends_only_the_processes_of_ray(monkeypatch: pytest.MonkeyPatch) -> None:
     ray = pytest.importorskip("ray")
-    from rustray._runtime.engines import ray_connect
+    from rustray._engines import ray_connect
 
     children: list[subprocess.Popen[bytes]] = []
 
@@ -123,7 +123,7 @@ def test_lost_events_are_reported_unless_ray_has_disconnected(
     stays_connected: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     pytest.importorskip("ray")
-    from rustray._runtime.engines import ray_engine
+    from rustray._engines import ray_engine
 
     monkeypatch.setattr(ray_engine, "DISCONNECT_S", 0.0)
     engine = ray_engine.RayEngine()

@@ -12,8 +12,8 @@ import sys
 import tempfile
 
 from rustray._base.errors import OptionError
-from rustray._runtime.cells.loop_check import EARLIER_ITERATION
-from rustray._ui.notebook.loops.replay import IN_TRY
+from rustray._loops.kernel.replay import IN_TRY
+from rustray._loops.worker.guards import EARLIER_ITERATION
 from tests.support import changing_values
 from tests.support.loops import assert_equal_variables, described
 from tests.support.loops_in_process import LocalNotebook

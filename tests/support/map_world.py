@@ -14,11 +14,11 @@ from typing import Any
 
 from rustray._base.errors import RustRayError, TaskCancelledError, WorkerCrashedError
 from rustray._base.errors.error_packing import pack_system_error
-from rustray._runtime.maps.job import events
-from rustray._runtime.maps.job.core import MapCore, Phase
-from rustray._runtime.maps.limits import DEFAULT_RULES, CallRules
-from rustray._runtime.maps.plan import Batch, Plan
-from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
+from rustray._maps.job import events
+from rustray._maps.job.core import MapCore, Phase
+from rustray._maps.limits import DEFAULT_RULES, CallRules
+from rustray._maps.plan import Batch, Plan
+from rustray._maps.records import Chunk, Origin, Outcome, Piece
 
 COUNT = 240
 CHUNK = 80

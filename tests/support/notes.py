@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray._runtime.maps import progress
-from rustray._runtime.maps.saved.lookup.map_values import UNSEEN
+from rustray._maps import progress
+from rustray._maps.saved.lookup.map_values import UNSEEN
 
 
 def notes_of(results: Any) -> list[str]:

@@ -24,7 +24,7 @@ SHARED_FIXTURES = (
     "tests/jupyter_server/",
 )
 """Packages whose files share a cluster, network or browser. One process runs each package, so these start once."""
-SPLIT_FILES = ("tests/unit/ui/notebook/test_loop_rules.py",)
+SPLIT_FILES = ("tests/unit/loops/test_rules.py",)
 """Long files near the end of the order. All processes share their tests, so that none is idle."""
 
 

@@ -23,9 +23,7 @@ MODULE_IN_TEXT = re.compile(r'''(?<!getLogger\()(?<!ClassVar\[str\] = )"(?:modul
 Names of loggers and of the programs in `deploy.processes` do not count."""
 COMPUTED_NAME = re.compile(r'f"(?:rustray\.[\w.]*|\{__\w+__\}\.)\{')
 BY_NAME = {
-    "rustray._runtime.engines.connect": [
-        f"rustray._runtime.engines.{name}_connect" for name in ("dask", "ray")
-    ],
+    "rustray._engines.connect": [f"rustray._engines.{name}_connect" for name in ("dask", "ray")],
     "rustray": [f"rustray.{name}" for name in rustray._LOADED_ON_USE],
     "rustray.stable": [],  # only an unpickler causes its imports, as for any other name in a pickle
     "rustray._integrations.registry": [

@@ -13,7 +13,7 @@ import cloudpickle
 import pytest
 
 from rustray._base.wire.messages.tasks import Call, Plain
-from rustray._runtime.engines.records import ReplyAddress, TaskRequest
+from rustray._engines.records import ReplyAddress, TaskRequest
 from tests.support import ROOT
 from tests.support.leases import Bench
 from tests.support.task_invariants import checked_locks
@@ -51,8 +51,8 @@ WORKER = """
 import pickle, sys
 
 sys.modules.update(dict.fromkeys(("msgspec", "setproctitle", "pathspec", "platformdirs", "psutil", "grpc", "xxhash")))
-import rustray._runtime.cells.worker_cell, rustray._runtime.worker.coroutines
-from rustray._runtime.engines.worker import run_task
+import rustray._loops.worker.mapped_cell, rustray._runtime.worker.coroutines
+from rustray._engines.worker import run_task
 
 class Engine:
     name, runs_one_task, lend, event_address = "Test", False, None, None

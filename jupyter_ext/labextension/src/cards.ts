@@ -1,7 +1,7 @@
 // Lets the progress cards of cells and maps continue after a reload of the page.
 //
 // JupyterLab only updates the outputs of cells that this page has started. So each update of a card names the card and
-// its cell in the metadata (`MapCard` in `rustray/_runtime/maps/driver/card.py`).
+// its cell in the metadata (`MapCard` in `rustray/_maps/driver/card.py`).
 
 import { CodeCell, ICellModel, ICodeCellModel, isCodeCellModel } from '@jupyterlab/cells';
 import { NotebookPanel } from '@jupyterlab/notebook';

@@ -505,7 +505,7 @@ def _reconnect(lost: Session, node: DriverNode, connect: Callable[[str], Session
 def _connect_engine(address: object, options: dict[str, Any], log_to_driver: bool) -> Session:
     """Connect to a Ray or Dask cluster."""
     # This import is late, because it imports Ray or Dask.
-    engines = importlib.import_module("rustray._runtime.engines.connect")
+    engines = importlib.import_module("rustray._engines.connect")
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     session: Session = engines.open_session(address, options, output)
     # `_at_exit` is registered already, but Python runs exit functions in reverse order, and Ray has just registered its

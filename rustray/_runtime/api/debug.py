@@ -33,7 +33,7 @@ from rustray._runtime.console.transcript import UNENDED
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult
 
-    from rustray._runtime.maps.results import MapResults
+    from rustray._maps.results import MapResults
 
 PROMPT = "(Pdb) "
 _WITHOUT_FRAMES = (TaskTimeoutError, WorkerCrashedError, OutOfMemoryError)

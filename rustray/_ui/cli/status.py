@@ -21,9 +21,9 @@ from rustray._base.wire.messages import queries
 from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.local_health import restartable
 from rustray._cluster.deploy.registry import CONNECTION_FILE
+from rustray._maps.saved import results
 from rustray._runtime.api.explain import Explainer
 from rustray._runtime.api.status import TIMELINE_FILE, query_status, task_events, write
-from rustray._runtime.maps.saved import results
 from rustray._ui.cli.common import add_address, connected
 from rustray.util.state import MAX_SUMMED, sum_objects
 

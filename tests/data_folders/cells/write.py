@@ -19,7 +19,7 @@ from tests.support.notebook import OPEN, Notebook
 def leave_cells(notebook: Notebook, folder: Path) -> None:
     """Let three cells end without a kernel. `table` waits on the cluster, and has a reused and a new buffer."""
     notebook.run(f"{OPEN}\nimport numpy as np\ntable = [np.ones(300_000)]")
-    notebook.run("rustray._ui.notebook.variables.arrival.free_memory = lambda: 1_000_000")
+    notebook.run("rustray._cells.kernel.arrival.free_memory = lambda: 1_000_000")
     gate = notebook.make_gate(folder / "gate")
     notebook.run("%%remote -b --name old_background\ngate.wait()\nsmall = 4\ntable.append(2 * table[0])")
     notebook.run("%%remote -b --name old_ranks -w old --ranks 2 -o ranked\ngate.wait()\nranked = [5]")

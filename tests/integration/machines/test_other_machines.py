@@ -23,8 +23,8 @@ import rustray
 from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.wire.messages.queries import ListActorNames
 from rustray._cluster.deploy import registry
+from rustray._maps import progress
 from rustray._runtime.client.session import current
-from rustray._runtime.maps import progress
 from rustray._runtime.project import folders
 from rustray.errors import RuntimeEnvSetupError
 from rustray.testing import Cluster, Host

@@ -94,7 +94,7 @@ def test_only_the_element_that_crashes_fails() -> None:
 @pytest.mark.slow
 def test_busy_elements_get_a_further_worker() -> None:
     async def compute(_number: int) -> int:
-        from rustray._runtime.maps.worker import async_loop
+        from rustray._maps.worker import async_loop
 
         async_loop.BUSY_SHARE = 0.0  # a busy machine may give a worker any share
         await asyncio.sleep(0.05)
@@ -126,7 +126,7 @@ def test_elements_with_a_lock_stay_in_one_worker() -> None:
     lock = asyncio.Lock()
 
     async def compute(_number: int) -> int:
-        from rustray._runtime.maps.worker import async_loop
+        from rustray._maps.worker import async_loop
 
         async_loop.BUSY_SHARE = async_loop.BUSY_S = 0.0
         async with lock:

@@ -12,11 +12,11 @@ import pytest
 
 import rustray
 from rustray._base.system.files import devices_with_access_times
+from rustray._maps import progress
+from rustray._maps.driver.card import MapCard
+from rustray._maps.driver.inputs import READ_S
+from rustray._maps.saved.lookup.map_values import UNSEEN
 from rustray._runtime.fingerprints.files.stamps import FINE_TICK_S
-from rustray._runtime.maps import progress
-from rustray._runtime.maps.driver.card import MapCard
-from rustray._runtime.maps.driver.inputs import READ_S
-from rustray._runtime.maps.saved.lookup.map_values import UNSEEN
 from tests.support import eventually, run_program
 from tests.support.data_files import write_number
 from tests.support.notes import notes_of
@@ -439,7 +439,7 @@ def f(x):
 rustray.init("local", num_cpus=1)
 rustray.map(f, range(3), cache=True)
 hit = rustray.map(f, range(3), cache=True)._state
-from rustray._runtime.maps import progress
+from rustray._maps import progress
 assert "3 from the cache" in progress.summary(hit) and "depends_on" in str(progress.sentences(hit))
 """
 

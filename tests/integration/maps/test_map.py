@@ -25,7 +25,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.maps import progress
+from rustray._maps import progress
 from rustray.errors import (
     GetTimeoutError,
     OptionError,

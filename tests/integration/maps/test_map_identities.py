@@ -14,8 +14,8 @@ import pytest
 
 import rustray
 from rustray._base.text.code import line_of
-from rustray._runtime.maps import progress
-from rustray._runtime.maps.records import Origin
+from rustray._maps import progress
+from rustray._maps.records import Origin
 from tests.support import Gate
 from tests.unit.runtime.fingerprints.programs import run
 

@@ -20,8 +20,8 @@ import pandas as pd
 import pytest
 
 import rustray
+from rustray._maps.driver import inputs
 from rustray._pickling.serialization import classes
-from rustray._runtime.maps.driver import inputs
 from rustray.errors import OptionError
 from tests.support import Gate, eventually, tick, ticks
 from tests.support.ssh_server import also_over_ssh
@@ -239,7 +239,7 @@ def test_an_inner_map_gets_a_seed_and_shows_its_error() -> None:
 
 def test_small_results_stay_in_the_store_when_there_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in "records", "job.tasks":
-        monkeypatch.setattr(f"rustray._runtime.maps.{module}.KEPT_RESULT_BYTES", 0)
+        monkeypatch.setattr(f"rustray._maps.{module}.KEPT_RESULT_BYTES", 0)
     results = rustray.map(lambda n: np.full(1000, n), range(100), block=False)
     assert sum(array[0] for _n, array in results.as_completed()) == 4950
     for array in results:

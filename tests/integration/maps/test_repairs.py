@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 import rustray
+from rustray._maps import progress
+from rustray._maps.driver.run import MapRun
 from rustray._runtime.client.session import current
-from rustray._runtime.maps import progress
-from rustray._runtime.maps.driver.run import MapRun
 from rustray.errors import ResumeError
 from tests.unit.runtime.fingerprints.programs import run
 
@@ -95,7 +95,7 @@ def test_the_reason_for_not_using_a_run_with_the_same_inputs() -> None:
 
 KILLED = """
 import os, signal, time, rustray
-from rustray._runtime.maps.driver.run import MapRun
+from rustray._maps.driver.run import MapRun
 def fit(x):
     while x <= 0 and not os.path.exists(str(x)):
         time.sleep(0.01)
@@ -147,7 +147,7 @@ def test_new_inputs_at_the_start_of_a_long_list_wait_for_the_check(monkeypatch: 
     sweep("6 // add(x)", setup=setup)
     Path("table.csv").write_text("")
     # Each input is a chunk, and has time to run before the next one is read. Its row would hide the loss.
-    monkeypatch.setattr("rustray._runtime.maps.saved.lookup.map_values.MAX_CHUNK", 1)
+    monkeypatch.setattr("rustray._maps.saved.lookup.map_values.MAX_CHUNK", 1)
     receive = MapRun.receive
     monkeypatch.setattr(MapRun, "receive", lambda self, _timeout: receive(self, 0.1))
     inputs = [1000, 2000, 3000, 1, 2]

@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.maps import progress
-from rustray._runtime.maps.saved.writing import saver
+from rustray._maps import progress
+from rustray._maps.saved.writing import saver
 from rustray._storage.durable import record_file
 from rustray._storage.durable.runs import RunStore, read_all
 from rustray._ui.cli import main
@@ -131,7 +131,7 @@ def test_a_success_with_resume_keeps_its_values_unless_it_was_cheap(
     monkeypatch.setattr(saver, "CHEAP_S", cheap_s)
     monkeypatch.setattr(saver, "QUICK_S", 1000.0)
     # Only in a script does each replicate keep its values. A process of pytest-xdist is no script.
-    monkeypatch.setattr("rustray._runtime.maps.saved.lookup.map_values.is_script", lambda: True)
+    monkeypatch.setattr("rustray._maps.saved.lookup.map_values.is_script", lambda: True)
     first, second = (sweep(f"os.urandom({MB})", resume=True) for _replicate in range(2))
     assert set(first).isdisjoint(second)
     assert megabytes() == kept
@@ -200,7 +200,7 @@ def test_the_finished_part_of_a_running_map_can_be_read(tmp_path: Path, store: P
         assert pairs[0][1].flags.writeable
         main(["runs", "--clear"])
         assert len(megabytes()) == 1
-        assert not any(b"rustray._runtime" in path.read_bytes() for path in store.glob("runs/*/*/*"))
+        assert not any(b"rustray._" in path.read_bytes() for path in store.glob("runs/*/*/*"))
     finally:
         gate.open()
     running.wait()

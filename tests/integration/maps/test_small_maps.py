@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.maps.job import tasks
+from rustray._maps.job import tasks
 from rustray.errors import OptionError
 from tests.support import eventually, tick, ticks
 

@@ -18,8 +18,8 @@ import pytest
 
 import rustray
 from rustray._base.system.files import devices_with_access_times
-from rustray._runtime.maps import progress
-from rustray._runtime.maps.job import overwrites
+from rustray._maps import progress
+from rustray._maps.job import overwrites
 from tests.support.data_files import read_number, write_number
 from tests.unit.runtime.fingerprints.programs import run
 

@@ -177,7 +177,7 @@ except KeyboardInterrupt:
 
 def test_large_and_waiting_values(tmp_path: Path) -> None:
     start = (
-        "import numpy as np\nfrom rustray._ui.notebook.variables import arrival\n"
+        "import numpy as np\nfrom rustray._cells.kernel import arrival\n"
         "arrival.free_memory = lambda: 5_000_000\ntable = {'old': np.arange(300_000.0)}"
     )
     cells = ["table['new'] = table['old'] * 2", "wide = np.ones(1_000_000)", "total = wide.sum()"]
@@ -200,7 +200,7 @@ def test_a_cell_runs_if_its_content_is_lost(notebook: Notebook) -> None:
     succeed(notebook, cell)
     succeed(
         notebook,
-        "from unittest import mock\nfrom rustray._runtime.maps.saved.lookup import cell_values\n"
+        "from unittest import mock\nfrom rustray._maps.saved.lookup import cell_values\n"
         "Hit = cell_values.CellHit\n"
         "other = mock.patch.object(cell_values, 'CellHit', lambda *parts: Hit(*parts)._replace(token=b''))\n"
         "other.start()\ndel lost",

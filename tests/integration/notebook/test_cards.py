@@ -21,8 +21,8 @@ def saved_card(notebook: nbformat.NotebookNode, index: int) -> str:
 
 COUNT_MESSAGES = """
 from unittest import mock
-from rustray._runtime.cells.cell_client import CellClient
-from rustray._runtime.maps.driver import card
+from rustray._cells.cell_client import CellClient
+from rustray._maps.driver import card
 # The run counts as old at once, and the clock of its card is never due.
 limits = mock.patch.multiple(card, YOUNG_S=0.0, CLOCK_S=3600.0)
 counter = mock.patch.object(CellClient, "report", autospec=True, side_effect=CellClient.report)

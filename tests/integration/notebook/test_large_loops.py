@@ -14,7 +14,7 @@ from tests.support.ssh_server import also_over_ssh
 
 SETUP = """
 import os, threading, time, numpy as np
-from rustray._ui.notebook.variables.waiting import waiting_table
+from rustray._cells.kernel.waiting import waiting_table
 from rustray.util.state import list_objects
 
 def image(i):

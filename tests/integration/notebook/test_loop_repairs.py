@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from rustray._runtime.cells.loop_advice import private_advice
+from rustray._loops.advice import private_advice
 from tests.support.loops import run_fresh
 from tests.support.notebook import Notebook
 
@@ -19,9 +19,7 @@ FROM_WORKERS = "[(1, True), (4, True)]"
 
 @contextlib.contextmanager
 def patched(notebook: Notebook, name: str, value: object) -> Iterator[None]:
-    notebook.run(
-        f"from unittest import mock\nmock.patch('rustray._ui.notebook.loops.{name}', {value}).start()"
-    )
+    notebook.run(f"from unittest import mock\nmock.patch('rustray._loops.{name}', {value}).start()")
     try:
         yield
     finally:

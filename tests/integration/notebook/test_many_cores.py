@@ -67,7 +67,7 @@ def test_the_share_reaches_neither_nested_tasks_nor_the_cache(wide: Notebook) ->
 
 def test_a_loop_that_leaves_its_share_unused_gets_a_note(wide: Notebook) -> None:
     wide.run(
-        "from unittest import mock\nmock.patch('rustray._runtime.maps.driver.idle_cpus.LONG_ITERATION_S', 0).start()"
+        "from unittest import mock\nmock.patch('rustray._maps.driver.idle_cpus.LONG_ITERATION_S', 0).start()"
     )
     card = wide.run("%%remote --map\nfor a in [1]:\n    for b in [0.1]:\n        time.sleep(b)").card
     wide.run("mock.patch.stopall()")
@@ -98,8 +98,8 @@ def test_a_product_is_hashed_after_its_start_and_can_be_resumed(wide: Notebook) 
     wide.run("""
 from fractions import Fraction
 from unittest import mock
-from rustray._runtime.maps.driver.feeder import Feeder
-from rustray._runtime.maps.saved.lookup import lookup
+from rustray._maps.driver.feeder import Feeder
+from rustray._maps.saved.lookup import lookup
 calls = mock.Mock()
 calls.hash.side_effect = lookup.Fingerprint
 calls.send.side_effect = Feeder._send_unsent
@@ -120,7 +120,7 @@ for a, b in itertools.product([Fraction(1), Fraction(0)], [2]):
 def test_resume_never_gets_the_hash_of_a_variable_that_the_writes_have_changed(wide: Notebook) -> None:
     wide.run("""
 from unittest import mock
-mock.patch.multiple("rustray._runtime.maps.saved.lookup.describer", SLOW_SHARE=1e9, LOOP_DELAY_S=1e9).start()
+mock.patch.multiple("rustray._maps.saved.lookup.describer", SLOW_SHARE=1e9, LOOP_DELAY_S=1e9).start()
 scores = []
 
 def count(items=scores):

@@ -15,7 +15,7 @@ from resource import RLIMIT_NOFILE, getrlimit, setrlimit
 setrlimit(RLIMIT_NOFILE, (256, getrlimit(RLIMIT_NOFILE)[1]))
 """
 IN_SERVER = """
-from rustray._runtime.cells.cell_client import cell_client
+from rustray._cells.cell_client import cell_client
 from rustray._runtime.client.session import current
 in_server = cell_client(current()).in_store
 """
@@ -40,7 +40,7 @@ def test_the_limit_of_open_files_is_raised_and_then_respected(notebook: Notebook
 
 
 def test_the_lines_of_many_elements_share_messages(notebook: Notebook) -> None:
-    notebook.run("import rustray._runtime.cells.cell_client as client\nclient.OUTPUT_EVERY_S = 3600")
+    notebook.run("import rustray._cells.cell_client as client\nclient.OUTPUT_EVERY_S = 3600")
     try:
         shown = notebook.run("%%remote --map 'n in range(200)'\nprint(n)\nn")
     finally:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rustray._runtime.cells.read_only import ObjectState
+from rustray._loops.read_only import ObjectState
 
 
 @pytest.mark.parametrize(

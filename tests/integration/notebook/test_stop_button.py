@@ -161,7 +161,7 @@ def test_an_interrupt_right_after_the_submission_leaves_nothing_running(
     gate = notebook.make_gate(tmp_path / "gate")
     place = "cell_client.CellClient, 'submit'" if background else "cell_client.CellClient, 'run'"
     notebook.run(
-        "from rustray._runtime.cells import cell_client\n"
+        "from rustray._cells import cell_client\n"
         "def interrupted(*arguments):\n    kept(*arguments)\n    raise KeyboardInterrupt\n"
         f"place, name = {place}\n"
         "kept = getattr(place, name)\nsetattr(place, name, interrupted)"
@@ -180,7 +180,7 @@ def test_an_interrupt_right_after_the_submission_leaves_nothing_running(
 
 def test_a_cell_can_be_stopped_before_it_was_sent(notebook: Notebook) -> None:
     notebook.run(
-        "from rustray._runtime.cells.cell_client import CellClient\nkept = CellClient.run\n"
+        "from rustray._cells.cell_client import CellClient\nkept = CellClient.run\n"
         "def interrupted(*_arguments): raise KeyboardInterrupt\nCellClient.run = interrupted"
     )
     shown = notebook.run("%%remote --name unsent\n1")

@@ -10,7 +10,7 @@ BEHIND_A_GATEWAY = """%load_ext rustray
 import os, numpy as np, rustray.testing
 os.chdir({folder!r})  # an empty folder, so that no files are sent
 from rustray._cluster.deploy import discovery
-from rustray._runtime.cells.cell_client import CellClient
+from rustray._cells.cell_client import CellClient
 cluster = rustray.testing.Cluster(nodes=1, num_cpus=1)
 discovery.find_node = lambda _address: None
 rustray.init(cluster.address)

@@ -135,7 +135,7 @@ def test_other_last_values_arrive(far: Notebook, cell: str) -> None:
 
 
 def test_only_the_newest_displayed_value_waits_and_stop_does_not_refuse_it(far: Notebook) -> None:
-    ok(far, "from rustray._ui.notebook.variables.waiting import waiting_table")
+    ok(far, "from rustray._cells.kernel.waiting import waiting_table")
     ok(far, "%%remote\nfield + 1")
     ok(far, "%%remote\nrustray_value + 1")
     assert ok(far, "%%remote\nint(rustray_value[0])") == "4"
@@ -193,7 +193,7 @@ def test_a_lost_value_is_an_error_and_its_cell_does_not_run_again(far: Notebook,
 
 
 def test_a_lost_value_does_not_stop_the_cell_that_assigns_it(far: Notebook) -> None:
-    ok(far, "from rustray._ui.notebook.variables.waiting import waiting_table")
+    ok(far, "from rustray._cells.kernel.waiting import waiting_table")
     ok(far, "waiting_table(get_ipython().user_ns).groups()['fi' + 'eld'].session = None")
     assert "is lost" in far.run("first(0)").error
     assert ok(far, "%%remote\nfield = np.zeros(500_000)\nfirst(0)") == "0"
@@ -262,7 +262,7 @@ def test_a_slow_fetch_shows_a_bar_and_can_be_stopped(far: Notebook) -> None:
     # The list of bundles is read first. Only the large buffer must be slow.
     ok(
         far,
-        "from rustray._ui.notebook.variables import downloads\nobjects_of = downloads.objects_of\n"
+        "from rustray._cells.kernel import downloads\nobjects_of = downloads.objects_of\n"
         "downloads.objects_of = lambda *arguments: (objects_of(*arguments), job.pause())[0]",
     )
     try:

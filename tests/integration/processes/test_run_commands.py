@@ -16,8 +16,8 @@ import pytest
 import rustray.clusters
 from rustray._base.metrics.runs import QUICK_S
 from rustray._base.wire.messages.queries import AwaitRunEnd
+from rustray._cells.delivery import RECEIPT_S
 from rustray._cluster.deploy.connection import Contact
-from rustray._runtime.cells.delivery import RECEIPT_S
 from rustray._storage.durable.runs import UNSAVED, RunStore, StoredRun, read_all
 from rustray._ui.cli import main
 from rustray._ui.cli.runs import EXIT_CODES, NOT_RUNNING
@@ -26,7 +26,7 @@ from tests.support.notebook import Notebook
 
 SCRIPT = """
 import pathlib, sys, rustray
-from rustray._runtime.maps.saved.writing import saver
+from rustray._maps.saved.writing import saver
 from tests.support import Gate
 
 saver.QUICK_S = float(sys.argv[2])
@@ -35,12 +35,12 @@ rustray.init("local", num_cpus=1)
 rustray.map(lambda x: gate.wait() or 1 / x, [int(sys.argv[1])], name="nightly fit")
 """
 SET_TIMES = """
-from rustray._runtime.cells.cell_client import cell_client
+from rustray._cells.cell_client import cell_client
 from rustray._runtime.client.session import current
 
 def set_times(_store):
-    from rustray._runtime.cells import delivery
-    from rustray._runtime.maps.saved.writing import saver
+    from rustray._cells import delivery
+    from rustray._maps.saved.writing import saver
 
     delivery.RECEIPT_S = {receipt_s}
     saver.QUICK_S = {quick_s}

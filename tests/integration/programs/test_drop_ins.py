@@ -1,4 +1,4 @@
-"""What `Pool`, `Executor` and the joblib backend have in common: the rules of `rustray._runtime.pools`."""
+"""What `Pool`, `Executor` and the joblib backend have in common: the rules of `rustray._pools`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.maps import paces
-from rustray._runtime.pools.workers import TaskWorkers
+from rustray._maps import paces
+from rustray._pools.workers import TaskWorkers
 from rustray.errors import SerializationError, WorkerCrashedError
 from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool
@@ -440,7 +440,7 @@ class TestBatchesOfExecutor:
         batches = []
         run_batch = TaskWorkers.run_batch
         monkeypatch.setattr(paces, "recent", lambda _key: 1e-6)
-        monkeypatch.setattr("rustray._runtime.pools.batches.GROUP_S", 1000)
+        monkeypatch.setattr("rustray._pools.batches.GROUP_S", 1000)
         monkeypatch.setattr(TaskWorkers, "run_batch", lambda *args: batches.append(1) or run_batch(*args))
         yield
         assert batches

@@ -38,7 +38,7 @@ assert rustray.get([task.remote(i) for i in range(3)]) == first
 """
 CHECK_CACHE = """
 import json, re, rustray, sys
-from rustray._runtime.maps import progress
+from rustray._maps import progress
 
 def cached(ignore):
     results = rustray.map(f, range(3), cache=True, ignore=ignore)

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray._runtime.maps import progress
-from rustray._runtime.maps.saved.lookup.map_values import UNSEEN
+from rustray._maps import progress
+from rustray._maps.saved.lookup.map_values import UNSEEN
 from tests.support import WAIT_S
 from tests.support.fixtures import cluster_fixture
 from tests.unit.runtime.fingerprints.programs import run

@@ -89,6 +89,6 @@ def test_no_other_file_patches_python(sources: dict[str, str]) -> None:
         "_base/patches.py",
         "_cluster/node/warm_zygote.py",  # only during an import
         "_pickling/serialization/local/importer.py",  # only during an import
-        "_runtime/pools/running.py",  # only during the calls of a pool
+        "_pools/running.py",  # only during the calls of a pool
         "_runtime/worker/process_exit.py",  # puts Python's own streams back
     }

@@ -17,8 +17,8 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray._cells.cell_client import cell_client
 from rustray._pickling.serialization import deserialize, serialize
-from rustray._runtime.cells.cell_client import cell_client
 from rustray._runtime.client.session import current
 from rustray.errors import SerializationError
 from tests.support import in_own_process, run_program

@@ -10,11 +10,11 @@ from rustray._base.errors import ActorAlreadyExistsError, ActorNotFoundError, Op
 from rustray._base.model.options import ActorOptions
 from rustray._base.text import counted
 from rustray._base.wire.messages.queries import ListNodes
+from rustray._maps.driver.run import runs_with_handle
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.client.objects import ObjectRef, dismiss_error, error_of
 from rustray._runtime.client.session import Session
-from rustray._runtime.maps.driver.run import runs_with_handle
 
 EXIT_S = 5.0
 """Seconds for which the old actor may finish the calls of other processes and close its files. Then it is killed."""

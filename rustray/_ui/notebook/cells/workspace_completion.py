@@ -9,9 +9,9 @@ from threading import Thread
 
 from rustray._base.errors import RustRayError
 from rustray._base.model.ids import WORKSPACE_PREFIX
+from rustray._cells.workspaces.rank import recorded_names
 from rustray._runtime.api import core
 from rustray._runtime.api.connect import is_initialized
-from rustray._runtime.workspaces.rank import recorded_names
 
 ANSWER_S = 1.0
 """The Tab key waits this long, in seconds. The workspace may be busy, or the cluster may be out of reach."""

@@ -18,6 +18,8 @@ from rustray._base.errors import ClusterStartError, OptionError, RustRayError, V
 from rustray._base.system import batch_jobs
 from rustray._base.text import counted, short_duration
 from rustray._base.wire.builds import VERSIONS, changed_files, version_difference
+from rustray._cells.cell_client import ANSWER_S, cell_client, find_clients, grace_s
+from rustray._cells.kernel.waiting import waiting_table
 from rustray._cluster.deploy import discovery, registry
 from rustray._cluster.deploy.cluster import Cluster, cancel_orphaned_jobs, stop_on_server
 from rustray._cluster.deploy.registry import MAX_NAME
@@ -29,19 +31,17 @@ from rustray._integrations.ipykernel import (
     kernel_shell,
 )
 from rustray._integrations.jupyter_sessions import dashboard_path
+from rustray._maps.records import Status
+from rustray._maps.saved.writing.loading import waiting_runs
 from rustray._runtime.api import core, engine_addresses
 from rustray._runtime.api.connect import init as connect_process
 from rustray._runtime.api.connect import init_again, is_initialized
 from rustray._runtime.api.connect import shutdown as disconnect_process
-from rustray._runtime.cells.cell_client import ANSWER_S, cell_client, find_clients, grace_s
 from rustray._runtime.client.notebook_identity import notebook_id, this_notebook
 from rustray._runtime.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
 from rustray._runtime.console.tracebacks import running_shell
-from rustray._runtime.maps.records import Status
-from rustray._runtime.maps.saved.writing.loading import waiting_runs
 from rustray._storage.durable.access import in_local_store
 from rustray._ui.notebook.line_commands import ssh
-from rustray._ui.notebook.variables.waiting import waiting_table
 
 DEFAULT_NAME = "notebook"
 """The name of the cluster if the name of the notebook is unknown."""

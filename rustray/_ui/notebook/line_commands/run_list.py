@@ -12,16 +12,16 @@ from rustray._base.errors import OptionError, RustRayError
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.model.runs import ID_DIGITS, Failure, Run, RunDetails, RunKind, latest_state, replaced_ids
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier, StopRun
-from rustray._runtime.cells.cell_client import report_runs
-from rustray._runtime.cells.map_owner import saved_runs_of
-from rustray._runtime.cells.variables import pickles
-from rustray._runtime.cells.variables.records import Returned
+from rustray._cells.cell_client import report_runs
+from rustray._cells.map_owner import saved_runs_of
+from rustray._cells.variables import pickles
+from rustray._cells.variables.records import Returned
+from rustray._maps.kinds import CellResults
+from rustray._maps.records import Item, Status, decode
+from rustray._maps.results import MapResults
+from rustray._maps.saved.writing.loading import LoadedRun, load_run
+from rustray._maps.state import MapState
 from rustray._runtime.client.session import current_or_none
-from rustray._runtime.maps.kinds import CellResults
-from rustray._runtime.maps.records import Item, Status, decode
-from rustray._runtime.maps.results import MapResults
-from rustray._runtime.maps.saved.writing.loading import LoadedRun, load_run
-from rustray._runtime.maps.state import MapState
 from rustray._storage.durable.access import StoreAccess, in_local_store
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
 from rustray._ui.dashboard.runs import RunView, state_text, summary

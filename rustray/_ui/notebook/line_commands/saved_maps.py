@@ -8,15 +8,15 @@ from typing import Any
 from rustray._base.errors import OptionError
 from rustray._base.model.runs import Run
 from rustray._base.text import clock, counted
-from rustray._runtime.cells.map_owner import saved_runs_of
+from rustray._cells.kernel.named_cells import CELLS, named_cells
+from rustray._cells.map_owner import saved_runs_of
+from rustray._maps.progress import MOVED_UP
+from rustray._maps.results import MapResults
+from rustray._maps.state import MapState
 from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.session import Session
-from rustray._runtime.maps.progress import MOVED_UP
-from rustray._runtime.maps.results import MapResults
-from rustray._runtime.maps.state import MapState
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
 from rustray._ui.notebook.line_commands.run_list import ended_elements, load_in_store
-from rustray._ui.notebook.variables.named_cells import CELLS, named_cells
 
 WHAT_IS_KEPT = "A successful map keeps all its values only with --resume or resume=True"
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from IPython.core.inputtransformer2 import TransformerManager
 
+from rustray._cells.code.cell_source import read_cell
 from rustray._pickling.serialization.global_names import attribute_chains, global_names
-from rustray._ui.notebook.code.cell_source import read_cell
 
 
 def as_python(source: str) -> str:

@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from rustray._cells import worker_cell
+from rustray._cells.variables import pickles
 from rustray._integrations.matplotlib_backend import is_drawing
 from rustray._pickling import serialization
-from rustray._runtime.cells import worker_cell
-from rustray._runtime.cells.variables import pickles
 
 pytest.importorskip("matplotlib")
 from matplotlib.figure import Figure

@@ -13,10 +13,10 @@ from IPython.core.error import UsageError
 from IPython.core.interactiveshell import InteractiveShell
 
 from rustray._base.text.command_line import parse_line
+from rustray._cells.options import REMOTE
 from rustray._cluster.deploy.registry import is_name
 from rustray._runtime.client import session
 from rustray._runtime.client.session import auto_init, set_current
-from rustray._ui.notebook.cell_options import REMOTE
 from rustray._ui.notebook.cells.cell_magics import CellMagics
 from rustray._ui.notebook.extension import complete, magic_at
 from rustray._ui.notebook.line_commands import commands, connect

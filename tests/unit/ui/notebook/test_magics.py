@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from rustray._runtime.cells import worker_cell
+from rustray._cells import worker_cell
+from rustray._cells.code.cell_source import read_cell
+from rustray._cells.kernel.cell_inputs import captured
 from rustray._runtime.console.cells import CellTable
-from rustray._ui.notebook.code.cell_source import read_cell
-from rustray._ui.notebook.variables.cell_inputs import captured
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,67 @@
+"""Finds what the top level of a cell changes, besides the names that it binds: parts of variables, and imports."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterable, Iterator
+
+from rustray._cells.variables.records import Import
+
+
+def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
+    """Yield these nodes and all nodes inside them, but not those inside functions and classes."""
+    for node in nodes:
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef | ast.Lambda):
+            yield node
+            yield from top_level(ast.iter_child_nodes(node))
+
+
+def edited_paths(nodes: Iterable[ast.AST]) -> frozenset[tuple[str, ...]]:
+    """Return the dotted names whose parts are assigned or deleted, such as ("df", "loc") for `df.loc[0, "a"] = 1`."""
+    paths = set()
+    for node in nodes:
+        if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+            root = node.value
+            attributes: list[str] = []
+            while isinstance(root, ast.Attribute | ast.Subscript):
+                if isinstance(root, ast.Attribute):
+                    attributes.insert(0, root.attr)
+                else:
+                    attributes.clear()
+                root = root.value
+            if isinstance(root, ast.Name):
+                paths.add((root.id, *attributes))
+    return frozenset(paths)
+
+
+def deleted_names(nodes: Iterable[ast.AST]) -> frozenset[str]:
+    return frozenset(
+        node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Del)
+    )
+
+
+def closed_names(nodes: Iterable[ast.AST]) -> frozenset[str]:
+    """Return the names after `with ... as`, and the names in calls such as `file.close()`."""
+    names = set()
+    for node in nodes:
+        match node:
+            case ast.Call(func=ast.Attribute(value=ast.Name(id=name), attr="close")):
+                names.add(name)
+            case ast.withitem(optional_vars=ast.expr() as target):
+                for part in ast.walk(target):
+                    if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store):
+                        names.add(part.id)
+    return frozenset(names)
+
+
+def imports(nodes: Iterable[ast.AST]) -> Iterator[Import]:
+    """Yield an import for each name of each import statement."""
+    for node in nodes:
+        if isinstance(node, ast.Import):
+            for alias in node.names:
+                name = alias.asname or alias.name.partition(".")[0]
+                yield Import(name, alias.name, "", f"import {ast.unparse(alias)}")
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            for alias in node.names:
+                statement = f"from {node.module} import {ast.unparse(alias)}"
+                yield Import(alias.asname or alias.name, node.module, alias.name, statement)

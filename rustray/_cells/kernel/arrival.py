@@ -1,0 +1,419 @@
+"""In the kernel: assigns the variables that a cell has returned, and reports what the notebook has not received."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import sys
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
+from rustray._base.errors import (
+    DeserializationError,
+    ObjectLostError,
+    OptionError,
+    OutOfMemoryError,
+    RustRayError,
+    WorkerCrashedError,
+)
+from rustray._base.errors.error_packing import unpack_error
+from rustray._base.model.atoms import ATOMS
+from rustray._base.system import limits
+from rustray._base.text import byte_size
+from rustray._cells.kernel.background import BackgroundCell
+from rustray._cells.kernel.downloads import download
+from rustray._cells.kernel.named_cells import CELLS
+from rustray._cells.kernel.waiting import WaitingGroup, waiting_table
+from rustray._cells.variables import pickles
+from rustray._cells.variables.buffers import Sources
+from rustray._cells.variables.random_states import write_states
+from rustray._cells.variables.records import Bundle, Reason, Returned, WaitingSummary
+from rustray._cells.variables.sharing import report_separation
+from rustray._cells.variables.views import is_inner_view, remember_views, separated_views
+from rustray._integrations.settings.cell_settings import receive_changes
+from rustray._maps.kinds import CellResults
+from rustray._maps.records import Item, decode, encode
+from rustray._maps.state import MapState
+from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.parts import MAX_PARTS, NEAR_PARTS, Path, parts_of, with_possible_owners
+from rustray._runtime.api import core
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import current
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+LOST = "The variables of {} are lost. The notebook keeps its earlier values."
+WAY_OUT = "Create it in the cell that uses it, or in a workspace (%%remote -w NAME)."
+CONFLICT = "the notebook has assigned or changed it since the start of {}"
+
+
+def user_variables(shell: InteractiveShell) -> dict[str, object]:
+    """Return the variables of the notebook, without those of IPython, such as `Out` and `_3`."""
+    hidden = shell.user_ns_hidden
+    return {
+        name: value
+        for name, value in shell.user_ns.copy().items()
+        if name not in hidden or hidden[name] is not value
+    }
+
+
+def returned_by(state: MapState, results: CellResults[Item | ObjectRef]) -> Returned | None:
+    """Load the `Returned` of a cell that has ended. Return None if the cell has failed without returning anything."""
+    stopped = state.report.stopped
+    if stopped is not None and stopped.left:  # Dask cannot stop a running task
+        return None
+    try:
+        return Returned.of(load_result(results.returned))
+    except RustRayError:
+        if state.done:
+            raise
+        return None  # the caller raises the error of the cell
+
+
+def load_result(result: object) -> Any:
+    """Return the value of a cell's result, which is an `Item` or a ref. Raises the error of the cell."""
+    if type(result) is ObjectRef:
+        return core.get(result)
+    return decode(result)
+
+
+def may_have_run(state: MapState) -> bool:
+    """Return whether the code of a cell without a `Returned` may have run, so that its variables are lost."""
+    stopped = state.report.stopped
+    if stopped is not None and (stopped.interrupted or stopped.killed or stopped.left):
+        return True
+    crashes = WorkerCrashedError, OutOfMemoryError
+    return any(isinstance(unpack_error(error), crashes) for error in state.errors.values())
+
+
+def receive(
+    shell: InteractiveShell,
+    cell: str,
+    returned: Returned,
+    results: CellResults[Item | ObjectRef],
+    conflicts: Collection[str] = (),
+) -> dict[str, object]:
+    """Update the notebook after a cell, and return the new values.
+
+    `conflicts` are the variables that the notebook has assigned since the start of the cell. They keep their values.
+    """
+    space = shell.user_ns
+    table = waiting_table(space)
+    sources = dict(enumerate(results.buffers))
+    received = {name: space[name] for name in returned.received if name in space and name not in conflicts}
+
+    def group_of(summary: WaitingSummary, bundles: object, count: int) -> WaitingGroup:
+        needed = {number: sources[number] for number in summary.sources}
+        return WaitingGroup(
+            cell, summary, bundles, count, needed, pickles.find_originals(summary.places, received)
+        )
+
+    def postponed(bundle: Bundle, names: tuple[str, ...], reason: Reason, text: str) -> WaitingGroup:
+        return group_of(
+            WaitingSummary(names, reason, text).with_bundle(bundle, 0), encode([bundle], cell), count=1
+        )
+
+    in_place = frozenset(returned.in_place)
+    groups = []
+    # The worker has decided whether a change inside a module needs a note.
+    modules = {name for name in in_place if issubclass(type(space.get(name)), ModuleType)}
+    fixed = {name for name in in_place - modules if name in space and _belongs_to_module(space[name])}
+    stored_count = sum(summary.position is not None for summary in returned.waiting)
+    for summary in returned.waiting:
+        if summary.reason is Reason.NEVER_REPLACED:
+            fixed.update(summary.names)
+        elif summary.position is None:
+            groups.append(WaitingGroup(cell, summary))
+        else:
+            groups.append(group_of(summary, results.waiting, stored_count))
+
+    values: dict[str, object] = {}
+    interrupt = None
+    for bundle in returned.bundles:
+        try:
+            loaded = load_bundle(bundle, space, pickles.find_originals(bundle.places, received), sources)
+        except KeyboardInterrupt as error:  # the old values must not stay in use
+            interrupt = error
+            groups.append(postponed(bundle, bundle.names, Reason.LARGE, byte_size(bundle.size)))
+            continue
+        except Exception as error:  # the class of a value may raise any error
+            groups.append(postponed(bundle, bundle.names, Reason.NOT_LOADED, _reason(error)))
+            continue
+        skipped = tuple(name for name in loaded if name in conflicts and not _has(space, name, loaded[name]))
+        if skipped:
+            groups.append(postponed(bundle, skipped, Reason.KEPT, ""))
+        values |= {name: value for name, value in loaded.items() if name not in conflicts}
+
+    # An object that is pickled by its name, such as a logger, arrives without its changes.
+    fixed |= {name for name in in_place - modules if name in values and values[name] is space.get(name)}
+    untouched = fixed & in_place
+    values = {name: value for name, value in values.items() if name not in untouched}
+    sentences = []
+    # The table has one value for each variable, and a value that later cells use must stay in it.
+    if occupied := table.newest().keys() & conflicts & set(returned.names()):
+        sentences.append(f"Skipped {_listed(sorted(occupied))} of {cell}: a newer value is on the cluster.")
+    groups = [part for group in groups for part in _divided(group, conflicts, untouched | occupied)]
+    leaving = {name for group in groups if group.is_newest for name in group.summary.names if name in space}
+    waiting = {name for name, group in table.newest().items() if group.is_stored}
+    leaving |= {name for group in groups if not group.is_stored for name in group.summary.names} & waiting
+    write_states(returned.random_states)
+    receive_changes(returned.settings)
+    _update(shell, values, groups, returned.deleted.difference(conflicts), returned)
+    remember_views(returned.views, received | values)
+    _report(sentences + _waiting_sentences([group.summary for group in groups], fixed, leaving, space))
+    if interrupt is not None:
+        raise interrupt
+    return values
+
+
+def _reason(error: Exception) -> str:
+    return error.reason if isinstance(error, DeserializationError) else repr(error)
+
+
+def receive_background(
+    shell: InteractiveShell, cell: BackgroundCell, returned: Returned, forced: Collection[str]
+) -> list[str]:
+    """Update the notebook after a background cell, and return the new names. The `forced` ones are never skipped."""
+    space = shell.user_ns
+    conflicts = cell.conflicts(space, returned.received)
+    conflicts -= set(returned.names()).intersection(forced)
+    inherited = {}
+    for later in waiting_table(space).background():
+        if later.state.started > cell.state.started:
+            later.compare(space)
+            inherited[later] = set(returned.names()) - later.assigned
+    values = receive(shell, cell.name, returned, cell.results, conflicts)
+    for later, names in inherited.items():
+        later.inherit(names, space)
+    return sorted(values)
+
+
+def _has(space: dict[str, object], name: str, value: object) -> bool:
+    return name in space and space[name] is value
+
+
+def _divided(group: WaitingGroup, conflicts: Collection[str], dropped: Collection[str]) -> list[WaitingGroup]:
+    """Return a group without the `dropped` variables. The `conflicts` get a group of their own."""
+    names = [name for name in group.summary.names if name not in dropped]
+    newest = group.summary._replace(names=tuple(name for name in names if name not in conflicts))
+    kept = group.summary._replace(
+        names=tuple(name for name in names if name in conflicts), reason=Reason.KEPT
+    )
+    if kept.position is not None:
+        kept = kept._replace(text=CONFLICT.format(group.cell))
+    return [dataclasses.replace(group, summary=summary) for summary in (newest, kept) if summary.names]
+
+
+def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
+    """Assign variables that are on the cluster, with those that share objects with them. Return all these names.
+
+    Raises ObjectLostError and DeserializationError. The variables before the failed one have arrived.
+    """
+    space = shell.user_ns
+    table = waiting_table(space)
+    fetched: list[str] = []
+    for name in names:
+        if name in fetched:
+            continue
+        groups = table.groups()
+        group = groups[name]
+        try:
+            loaded = load_bundle(group.bundle(name), space, group.originals, group.sources)
+        except ObjectLostError:
+            raise ObjectLostError(table.lost_text(name)) from None
+        except OptionError:
+            raise
+        except Exception as error:  # the class of a value may raise any error
+            raise DeserializationError(
+                f"`{name}` of {group.cell} cannot be loaded in the notebook: {_reason(error).rstrip('.')}. Use it in a "
+                f"cell with %%remote, or install what it needs. A workspace always works (%%remote -w NAME)."
+                f"{table.older_advice(name)}"
+            ) from None
+        values = {other: value for other, value in loaded.items() if groups.get(other) is group}
+        space.update(values)
+        table.note_fetched(values)
+        fetched += values
+    return fetched
+
+
+def fetch_needed(shell: InteractiveShell, needed: Mapping[str, WaitingGroup]) -> None:
+    """Fetch the variables that code in the kernel is about to read. Raises OptionError, and the errors of `fetch`."""
+    if not needed:
+        return
+    free = free_memory()
+    for group, name in {group: name for name, group in needed.items()}.items():
+        size = group.summary.size
+        # Loading it would take a GPU of the kernel's machine, which no scheduler has granted.
+        if group.summary.reason is Reason.ON_GPU:
+            raise OptionError(
+                f"`{name}` of {group.cell} is on a GPU. Use it in a cell with %%remote, or fetch it: "
+                f"%rustray get {name}"
+            )
+        if size > free:
+            raise OptionError(
+                f"`{name}` of {group.cell} needs {byte_size(size)}, but the kernel has only {byte_size(free)} of free "
+                f"memory. Use it in a cell with %%remote, or free some memory. To fetch it anyway: %rustray get {name}"
+            )
+        free -= size
+    fetch(shell, needed)
+
+
+def free_memory() -> int:
+    """Return the bytes that the kernel can still use, within the limits of its machine, its cgroup and its job."""
+    used, limit = limits.memory()
+    return max(0, limit - used)
+
+
+def load_bundle(
+    bundle: Bundle, space: dict[str, Any], originals: list[object] | None, sources: Sources
+) -> dict[str, object]:
+    objects = download(_listed(bundle.names), bundle.extents, sources)
+    with classes.recording() as updates:
+        values = pickles.load(bundle, space, originals, sources)
+    for update in updates:
+        if bundle.hands_over_classes and update.cls.__module__ == "__main__":
+            classes.adopt(update.cls)
+    if objects and current().backend.is_native:
+        current().parts.remember(objects)
+    # Without the originals, the notebook has assigned its other variables again, so they need not share anything.
+    report_separation(bundle.shared, values if originals is None else space | values)
+    return values
+
+
+def _update(
+    shell: InteractiveShell,
+    values: dict[str, object],
+    groups: Sequence[WaitingGroup],
+    deleted: Collection[str],
+    returned: Returned,
+) -> None:
+    space = shell.user_ns
+    table = waiting_table(space)
+    new = values | {
+        name: group.originals for group in groups if group.is_newest for name in group.summary.names
+    }
+    replaced = {name: space[name] for name in sorted(returned.changed) if name in new and name in space}
+    space.update(values)
+    for name in deleted:
+        space.pop(name, None)
+    table.forget([*values, *deleted])
+    for group in groups:
+        table.add(group)
+    if replaced:
+        # Of a waiting value, only the parts that it shares with the notebook are known.
+        waiting = {name: group.originals for name, group in table.newest().items()}
+        _report(_holder_sentences(replaced, new, user_variables(shell) | waiting, returned.kept_arrays))
+
+
+def _holder_sentences(
+    replaced: dict[str, object],
+    values: dict[str, object],
+    variables: dict[str, object],
+    kept_arrays: Collection[Path],
+) -> list[str]:
+    """Name the variables that would have seen a change, if the cell had run in the notebook."""
+    others = {
+        name: value
+        for name, value in variables.items()
+        if type(value) not in ATOMS and name not in values and name != CELLS and not name.startswith("__")
+    }
+    parts = {name: parts_of({name: value}, NEAR_PARTS) for name, value in others.items()}
+    still_used = parts_of(values, MAX_PARTS).keys()
+    separated = separated_views(replaced, {name: values[name] for name in replaced}, others, kept_arrays)
+    sentences = []
+    has_views = False
+    for name, old in replaced.items():
+        old_parts = parts_of({name: old}, MAX_PARTS, have_changed=True)
+        outdated = {key for key, part in old_parts.items() if not is_inner_view(part)} - still_used
+        all_parts = chain(old_parts.values(), *(found.values() for found in parts.values()))
+        owners = {
+            owner.path[0] for owned, owner in with_possible_owners(all_parts) if id(owned.value) in outdated
+        }
+        holders = [
+            other for other, found in parts.items() if other in owners or not outdated.isdisjoint(found)
+        ]
+        if holders:
+            sentences.append(
+                f"`{name}` is now a copy. The old object, or a part of it, is still in {_listed(holders)}."
+            )
+        if views := [other for other in separated.get(name, ()) if other not in holders]:
+            sentences.append(
+                f"`{name}` is now a copy, and no longer shares its memory with {_listed(views)}."
+            )
+            has_views = True
+    if has_views:
+        sentences.append(
+            "The cell's own numbers may differ from a local run, so create the view in the cell."
+        )
+    return sentences
+
+
+def _waiting_sentences(
+    groups: list[WaitingSummary], fixed: set[str], leaving: set[str], space: dict[str, object]
+) -> list[str]:
+    """`leaving` are the variables whose old values have left the notebook."""
+    sentences = []
+    stored = []
+    for summary in groups:
+        if summary.reason is Reason.NOT_LOADED:
+            sentences.append(
+                f"The new {_listed(summary.names)} cannot be loaded in the notebook: {summary.text.rstrip('.')}."
+            )
+        elif summary.position is not None:
+            stored.append(summary)
+        elif kept := [name for name in summary.names if name in space]:
+            sentences.append(
+                f"The notebook keeps its old {_listed(kept)}, because the new value cannot be pickled. {WAY_OUT}"
+            )
+        elif replaced := [name for name in summary.names if name in leaving]:
+            sentences.append(f"The new {_listed(replaced)} cannot be pickled. {WAY_OUT}")
+    if fixed:
+        sentences.append(
+            f"The changes to {_listed(sorted(fixed))} have not reached the notebook. Make them in a local cell, "
+            "or with %%remote --setup."
+        )
+    if stored:
+        described = ", ".join(f"{_listed(summary.names)} ({summary.text})" for summary in stored)
+        sentences.append(f"Not copied to the notebook: {described}.")
+    if leaving:
+        sentences.append(f"The notebook no longer has its old {_listed(sorted(leaving))}.")
+    if stored:  # last, so that nothing follows the command
+        sentences.append(f"To fetch: %rustray get {' '.join(summary.names[0] for summary in stored)}")
+    return sentences
+
+
+def report_waiting(shell: InteractiveShell, name: str) -> None:
+    """Print how to fetch a variable, if it waits on the cluster."""
+    group = waiting_table(shell.user_ns).newest().get(name)
+    if group is not None and group.is_stored:
+        _report([group.advice(name)])
+
+
+def _listed(names: Collection[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _report(sentences: list[str]) -> None:
+    # Not a warning: many notebooks turn all warnings off, and would then continue silently with old values.
+    if sentences:
+        print("rustray:", *sentences, file=sys.stderr)
+
+
+def _belongs_to_module(value: object) -> bool:
+    """Return whether a module has this object, as after `from matplotlib import rcParams`."""
+    module = _modules_by_object(len(sys.modules)).get(id(value))
+    return module is not None and id(value) in map(id, list(vars(module).values()))
+
+
+@functools.lru_cache(maxsize=1)
+def _modules_by_object(_count: int) -> dict[int, ModuleType]:
+    """The search takes longer than a quick cell, so it is repeated only when the number of modules has changed."""
+    modules: dict[int, ModuleType] = {}
+    for module in sys.modules.copy().values():
+        # IPython puts the last output into `builtins`.
+        if type(module) is ModuleType and module.__name__ not in ("__main__", "builtins"):
+            modules |= dict.fromkeys(map(id, list(vars(module).values())), module)
+    return modules

@@ -1,0 +1,137 @@
+"""The kernel's connection to a map in the cell server.
+
+In a notebook, the cell server owns the tasks of a map, so that the map continues through a restart of the kernel.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+
+from rustray._cells.cell_client import CellClient, cell_client
+from rustray._maps.driver.spec import Owner, OwnerSite
+from rustray._maps.records import Chunk, MapRequest, Report, Status
+from rustray._maps.saved.records import NewHashes, Saved
+from rustray._maps.state import MapState
+from rustray._maps.tracker import Conclusion
+from rustray._runtime.api import core
+from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session
+from rustray._runtime.console.cells import CellOutput
+from rustray._storage.durable.access import StoreAccess, in_local_store, in_store
+from rustray._storage.durable.results import size_limit
+
+OUTPUT_S = 2.0
+"""Maximum number of seconds to wait for the last output of a map."""
+
+
+class ServerOwner:
+    """The kernel's proxy of a `MapJob` in the cell server. It shows the map's output in the present notebook cell.
+
+    With a `request`, the first call of `add` starts the map. Without one, the server already has the map.
+    `is_attached` means that an earlier kernel has started it.
+    """
+
+    def __init__(
+        self, client: CellClient, id: str, state: MapState, request: MapRequest | None = None
+    ) -> None:
+        self._state = state
+        self._client = client
+        self._id = id
+        self._request = request
+        self.is_attached = False
+        is_background_map = state.keeps_stored and state.layout.kind.shows_elements
+        self._leaves_values = is_background_map and bool(client.session.info.get("on_gateway"))
+        self._output: list[ObjectRef] = []
+
+    def show_output(self) -> None:
+        self._output = [self._client.follow(self._id, self._state.layout.name, self._state)]
+
+    def add(self, chunk: Chunk) -> None:
+        if self._request is None:
+            self._client.add_inputs(self._id, chunk)
+            return
+        self._client.start_map(self._request, chunk)
+        self._request = None  # this also frees the pickled variables
+        self.show_output()
+
+    def report(self, received: int, timeout: float) -> Report:
+        if self._request is not None:
+            return Report()
+        if self._leaves_values:
+            report = self._client.report_with_refs(self._id, received, timeout, self._state.result_bytes)
+        else:
+            report = self._client.report(self._id, received, timeout)
+        if report.status is not Status.RUNNING:
+            core.wait(self._output, timeout=OUTPUT_S)
+            CellOutput.show_due(math.inf)  # report suppressed output above the value
+        return report
+
+    def drop_written(self, count: int, *, is_writing: bool) -> None:
+        if self._is_connected:
+            self._client.drop_written(self._id, count, is_writing=is_writing)
+
+    def stop(self) -> Stopped:
+        return self._client.stop(self._id)
+
+    def conclude(self, conclusion: Conclusion) -> None:
+        self._client.conclude(self._id, conclusion)
+
+    def describe(self, description: NewHashes) -> bool:
+        if self._request is not None:
+            return False
+        return self._client.describe(self._id, description)
+
+    def settle(self, is_success: bool) -> Saved:
+        """Let the server save or remove the values of the run, now that this kernel has received its end."""
+        if self._request is not None or not self._is_connected:
+            return Saved()
+        state = self._state
+        is_quick = is_success and not state.report.uses_disk
+        # A blocking run calls `drop_results` next, which also settles it. That saves one call to the server.
+        if is_quick and not (state.keeps_stored or self.is_attached):
+            return Saved()
+        # Values that have stayed on the server must outlive the cluster: on the server's disk, or else here.
+        saved, is_saved = self._client.settle(self._id, is_success=is_success, saves=state.is_on_server)
+        state.await_writes(partial(self._client.confirm_writes, self._id))
+        if is_saved:
+            state.mark_saved_on_server(self._id)
+        elif state.is_on_server:
+            state.download()
+        return saved
+
+    def drop_results(self) -> None:
+        """Let the server free the results, because this kernel has them."""
+        if self._is_connected:
+            self._client.delivered(self._id)
+
+    @property
+    def _is_connected(self) -> bool:
+        return self._client.is_open(self._client.session) and self._client.session.ended is None
+
+
+def saved_runs_of(session: Session) -> StoreAccess:
+    """Return the access to the saved runs. Behind a gateway, they are on the cell server's machine."""
+    if session.info.get("on_gateway"):
+        return cell_client(session).in_store
+    return in_local_store
+
+
+def cache_entry_limit(session: Session) -> int:
+    """Return the size limit of a cached cell, in bytes. It is a setting of the machine that has the cache."""
+    return in_store(saved_runs_of(session), size_limit).entry
+
+
+def in_cell_server(session: Session) -> OwnerSite:
+    if session.info.get("on_gateway"):
+        client = cell_client(session)
+        return OwnerSite(_start_in_server, is_detached=True, keep=client.keep, saved_runs=client.in_store)
+    return OwnerSite(_start_in_server, is_detached=True)
+
+
+def _start_in_server(session: Session, request: MapRequest, state: MapState) -> Owner:
+    """Return the proxy for a new map, which starts in the notebook's cell server with its first chunk."""
+    client = cell_client(session)
+    client.has_background_runs |= request.keeps_stored
+    return ServerOwner(client, request.id, state, request)

@@ -1,0 +1,398 @@
+"""In the worker of a cell: decides which variables go back to the notebook, and pickles them."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from types import ModuleType
+from typing import Any
+
+from rustray._base.model.atoms import ATOMS
+from rustray._base.model.ids import NO_NODE, node_of
+from rustray._base.system.modules import LAZY_IMPORT, imported
+from rustray._base.text import byte_size
+from rustray._cells.variables import buffers
+from rustray._cells.variables.cacheable import refusal_of_variables
+from rustray._cells.variables.digests import digest
+from rustray._cells.variables.pickles import Writer
+from rustray._cells.variables.process_changes import ProcessWatch
+from rustray._cells.variables.records import (
+    LARGE_VALUE,
+    Bundle,
+    Import,
+    Reason,
+    Returned,
+    ReturnRules,
+    WaitingSummary,
+)
+from rustray._cells.variables.sharing import shared_parts
+from rustray._cells.variables.views import ArrayWatch, view_pairs
+from rustray._integrations import class_name
+from rustray._integrations.registry import SETTINGS_CLASSES
+from rustray._maps.kinds import FAILED, CellResults
+from rustray._maps.records import Item, live_part
+from rustray._pickling import serialization
+from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.hashing import fast_hash
+from rustray._pickling.serialization.library_objects import reduce_settings
+from rustray._pickling.serialization.parts import Part, connected, parts_of
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.client.session import current
+from rustray.stable import stable_name
+
+_MISSING = object()
+
+
+class Packer:
+    """The collector of a cell's variables. Create it before the cell runs, and call `pack` afterwards.
+
+    A variable returns if it has another object, if the cell's syntax assigns a part of it (`df["b"] = 1`), or if its
+    hash has changed (`model.fit(X)`). With `-o`, exactly the named variables return, so nothing is hashed.
+
+    Parameters
+    ----------
+    space
+        The global variables of the cell.
+    waiting_inputs
+        The waiting variables that the cell has received. The notebook does not have their values.
+
+    Attributes
+    ----------
+    refusal
+        After `pack`: why the variables of a cell with `--cache` cannot be cached, or "".
+    has_value_waiting
+        After `pack`: whether the value of the cell waits on the cluster, so that the worker must display it.
+    """
+
+    def __init__(self, space: dict[str, Any], rules: ReturnRules, waiting_inputs: Collection[str]) -> None:
+        session = current()
+        self._space = space
+        self._rules = rules
+        self._targets = targets = rules.targets
+        self._waiting_inputs = set(waiting_inputs)
+        self._before = _variables(space)
+        self._is_with_kernel = rules.node != NO_NODE and rules.node == node_of(session.client)
+        self._limit = rules.free_bytes if self._is_with_kernel else rules.remote_bytes
+        # Only now, because the cell may get the results of tasks, which would run again if they were lost.
+        self._received_objects = session.parts.received() if session.backend.is_native else []
+        only_edited = targets.edited - targets.bound  # they go back in any case
+        self._digests = {
+            name: self._digest(name)
+            for name, value in self._before.items()
+            if rules.only is None
+            and type(value) not in ATOMS
+            and not _is_module(value)
+            and name not in only_edited
+        }
+        self._arrays = ArrayWatch(self._before)
+        self._process = ProcessWatch(self._before, space.get("get_ipython"))
+        self._writer = Writer(space)
+        self._returned = Returned(received=set(self._before))
+        self.refusal = ""
+        self.has_value_waiting = False
+        self._not_compared: set[str] = set()
+        self._waiting: list[tuple[WaitingSummary, Bundle]] = []
+        self._originals: dict[str, dict[int, Part]] = {}
+        """For each returned variable, its parts that belong to unchanged variables of the notebook."""
+
+    def _digest(self, name: str) -> object | None:
+        # The notebook's own generators get their new states separately, so a draw is no change.
+        return digest(self._before[name], with_generators=name in self._waiting_inputs)
+
+    def pack(self, value: object) -> CellResults[object]:
+        """Pack the variables, once the cell has ended with this value. The caller adds the value to the results."""
+        returned = self._returned
+        after = _variables(self._space)
+        chosen = after.keys() | self._before.keys()
+        if self._rules.only is not None:
+            chosen = set(self._rules.only)
+        returned.deleted = chosen & (self._before.keys() - after.keys())
+        # The first use of a lazy import replaces its variable. The notebook must get its own object, and not a copy.
+        lazy = {name for name, old in self._before.items() if type(old) is LAZY_IMPORT}
+        chosen -= lazy - self._targets.bound
+        after = {name: after[name] for name in chosen & after.keys()}
+        rebound = {name for name in after if after[name] is not self._before.get(name, _MISSING)}
+        returned.changed = self._changed() & chosen
+        if self._rules.only is not None:  # nothing was hashed, so they count as changed
+            returned.changed |= after.keys() - rebound
+        returned.in_place = returned.changed - rebound - returned.deleted
+        returned.kept_arrays = self._arrays.kept(returned.changed)
+        imports = self._pack_imports(after)
+
+        # The notebook's modules, classes and imported objects are never replaced by copies. A note names their changes.
+        fixed = {name for name in returned.in_place if issubclass(type(after[name]), type | ModuleType)}
+        fixed |= imports & self._targets.edited
+        if lost := (fixed - self._used_for_settings(fixed)) | self._process.changes():
+            returned.waiting.append(WaitingSummary(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
+        assigned = rebound | returned.in_place
+        self._pack_values(assigned - imports - fixed, waiting_inputs=self._waiting_inputs & after.keys())
+        returned.views = view_pairs(
+            sent={name: after[name] for name in assigned - imports},
+            unchanged={name: old for name, old in self._before.items() if name not in assigned},
+        )
+
+        returned.value_name = next((name for name in assigned if after[name] is value), "")
+        if self._rules.only_shows_value and not self._is_with_kernel and LARGE_VALUE not in assigned:
+            self.has_value_waiting = self._let_value_wait(value)
+        for cls in self._writer.classes:
+            classes.hand_over(cls)
+        whole = [*returned.bundles, *(bundle for _summary, bundle in self._waiting)]
+        results = self._separate_buffers(whole)
+        if self._rules.cache is not None:
+            self.refusal = refusal_of_variables(
+                returned, whole, self._space, self._rules.cache, self._targets.closed
+            )
+        return results
+
+    def _let_value_wait(self, value: object) -> bool:
+        """Leave the value of the cell on the cluster if it is too large. Return whether it waits there."""
+        returned = self._returned
+        if returned.value_name:  # it is sent or waits as that variable
+            return any(
+                returned.value_name in summary.names
+                and (summary.reason is Reason.LARGE or bundle.size > self._limit)
+                for summary, bundle in self._waiting
+            )
+        writer = Writer(self._space)  # the classes of a small value must not reach `self._writer`
+        try:
+            bundle = writer.bundle_of_values({LARGE_VALUE: value})
+        except Exception:  # the caller handles a value that cannot be pickled
+            return False
+        if bundle.size <= self._limit:
+            return False
+        unchanged_inputs = sorted(self._waiting_inputs & self._space.keys())
+        returned.value_name = next((name for name in unchanged_inputs if self._space[name] is value), "")
+        if not returned.value_name:
+            self._writer.classes |= writer.classes
+            self._add_unsent(bundle)
+        return True
+
+    def _separate_buffers(self, whole: list[Bundle]) -> CellResults[object]:
+        returned = self._returned
+        count = len(returned.bundles)
+        bundles, sources = buffers.separate(whole, self._received_objects)
+        returned.bundles, waiting = bundles[:count], bundles[count:]
+        for position, (summary, _whole) in enumerate(self._waiting):
+            returned.waiting.append(summary.with_bundle(waiting[position], position))
+        return CellResults(FAILED, returned, waiting, sources)
+
+    def _changed(self) -> set[str]:
+        """Return the received variables whose objects have changed, or cannot be compared."""
+        edited = {id(self._space[name]) for name in self._targets.edited if name in self._space}
+        changed = set()
+        for name, old in self._before.items():
+            if type(old) in ATOMS or reduce_settings(old):  # settings return separately
+                continue
+            if id(old) in edited:
+                changed.add(name)
+            elif name in self._digests:
+                before = self._digests[name]
+                if before is None and issubclass(type(old), type):
+                    continue  # some descriptors can only be pickled with their class
+                if before is None or (after := self._digest(name)) is None:
+                    self._not_compared.add(name)
+                elif after != before:
+                    changed.add(name)
+        return changed | self._not_compared
+
+    def _used_for_settings(self, names: set[str]) -> set[str]:
+        """Return the variables through which the cell assigns only settings, as in `plt.rcParams[key] = 1`."""
+        paths = {path for path in self._targets.edited_paths if path[0] in names}
+        with_settings = {path for path in paths if _leads_to_settings(path, self._space)}
+        objects = {id(self._space[path[0]]) for path in with_settings}
+        objects -= {id(self._space[path[0]]) for path in paths - with_settings}
+        return {name for name in names if id(self._space[name]) in objects}
+
+    def _pack_imports(self, variables: dict[str, object]) -> set[str]:
+        """Let the notebook repeat the imports, so that it gets its own modules and their objects. Return the names."""
+        by_package: dict[str, list[Import]] = defaultdict(list)
+        for entry in _without_stars(self._targets.imports):
+            if entry.name in variables and _has_given(entry, variables[entry.name]):
+                by_package[entry.module.partition(".")[0]].append(entry)
+        imports: set[str] = set()
+        for entries in by_package.values():
+            names = tuple(dict.fromkeys(entry.name for entry in entries))
+            source = "\n".join(entry.statement for entry in entries)
+            item = Item(*serialization.serialize(OnArrival(_run_imports, source)))
+            self._returned.bundles.append(Bundle(names, item))
+            imports.update(names)
+        return imports
+
+    def _pack_values(self, assigned: set[str], waiting_inputs: set[str]) -> None:
+        """Pickle the `assigned` variables: for the notebook if they fit, or else to wait on the cluster.
+
+        An unchanged waiting input is packed again if it shares an object with an assigned variable, so that the
+        two stay connected.
+        """
+        if not assigned:
+            return
+        parts = {name: parts_of({name: self._space[name]}) for name in sorted(assigned | waiting_inputs)}
+        if self._rules.only is None:
+            for name in self._store_kept(parts):
+                del parts[name]
+        unchanged = self._unchanged_parts(needed=any(parts.values()))
+        for name, found in parts.items():
+            self._originals[name] = {key: unchanged[key] for key in found.keys() & unchanged.keys()}
+        groups = connected({name: found.keys() - unchanged.keys() for name, found in parts.items()})
+        wanted = [group for group in groups if not assigned.isdisjoint(group)]
+
+        def bundles_of(names: list[str]) -> list[Bundle]:
+            # Numbers and strings get their own bundle, so they arrive even if the kernel cannot load the other values.
+            simple = [name for name in names if type(self._space[name]) in ATOMS]
+            others = [name for name in names if name not in simple]
+            return [self._bundle(some, allows_gpu=False) for some in (simple, others) if some]
+
+        with contextlib.suppress(Exception):  # `_select` finds the variable that has caused it
+            bundles = bundles_of([name for group in wanted for name in group])
+            if sum(bundle.size for bundle in bundles) <= self._limit:
+                self._returned.bundles += bundles
+                return
+            del bundles
+        self._returned.bundles += bundles_of(self._select(wanted))
+
+    def _bundle(self, names: Sequence[str], *, allows_gpu: bool) -> Bundle:
+        originals = {key: part for name in names for key, part in self._originals.get(name, {}).items()}
+        bundle = self._writer.bundle(names, list(originals.values()), allows_gpu=allows_gpu)
+        related = {*names, *(part.path[0] for part in originals.values())} & self._space.keys()
+        return bundle._replace(shared=shared_parts({name: self._space[name] for name in related}, sent=names))
+
+    def _store_kept(self, parts: dict[str, dict[int, Part]]) -> list[str]:
+        """Store the changed variables for which a copy must not replace the notebook's object. Return their names."""
+        by_text = defaultdict(list)
+        for name in sorted((parts.keys() & self._returned.in_place) - self._waiting_inputs):
+            if _has_widget(parts[name].values()):
+                by_text["the notebook keeps its own widgets"].append(name)
+            elif _is_figure(self._space[name]):
+                by_text["the notebook keeps its own figures"].append(name)
+            elif name in self._not_compared and name not in self._targets.bound:
+                by_text["it could not be compared with its old value"].append(name)
+        for text, names in by_text.items():
+            for bundle in self._picklable(names, Reason.KEPT):
+                self._add_waiting(bundle, Reason.KEPT, text)
+        return [name for names in by_text.values() for name in names]
+
+    def _unchanged_parts(self, *, needed: bool) -> dict[int, Part]:
+        """Return the parts of the notebook's unchanged variables."""
+        if not needed:
+            return {}
+        unchanged = self._digests.keys() - self._returned.changed - self._waiting_inputs
+        return parts_of({name: self._before[name] for name in sorted(unchanged)})
+
+    def _select(self, groups: list[list[str]]) -> list[str]:
+        """Return the variables that go to the notebook, and store the others. The smallest values go first."""
+        bundles = [bundle for group in groups for bundle in self._picklable(group, Reason.NOT_PICKLED)]
+        names: list[str] = []
+        free = self._limit
+        for bundle in sorted(bundles, key=lambda bundle: bundle.size):
+            if bundle.is_on_gpu or bundle.size > free:
+                self._add_unsent(bundle)
+            else:
+                free -= bundle.size
+                names += bundle.names
+        return names
+
+    def _picklable(self, names: Sequence[str], reason: Reason) -> list[Bundle]:
+        """Return one bundle with the variables that can be pickled, or no bundle. The others get this `reason`."""
+        try:
+            return [self._bundle(names, allows_gpu=True)]
+        except Exception as error:  # the class of a value may raise any error
+            message = str(error).partition("\n")[0].rstrip(".")
+        if len(names) > 1:
+            good = [name for name in names if self._picklable([name], reason)]
+            if not good:
+                return []
+            if len(good) < len(names):
+                return self._picklable(good, reason)
+        self._returned.waiting.append(WaitingSummary(tuple(names), reason, message))
+        return []
+
+    def _add_unsent(self, bundle: Bundle) -> None:
+        if bundle.is_on_gpu:
+            self._add_waiting(bundle, Reason.ON_GPU, "on a GPU")
+        else:
+            self._add_waiting(bundle, Reason.LARGE, byte_size(bundle.size))
+
+    def _add_waiting(self, bundle: Bundle, reason: Reason, text: str) -> None:
+        self._waiting.append(
+            (WaitingSummary(bundle.names, reason, text, content=content_hash(bundle)), bundle)
+        )
+
+
+def content_hash(bundle: Bundle) -> bytes:
+    """Return the hash by which the cache and resume compare a waiting value, or b"" if there is none.
+
+    Equal values may have different pickles, but then a map only computes again.
+    """
+    content = fast_hash()
+    for item in filter(None, (bundle.item, bundle.copies)):
+        # The pickle of a ref or of a writable memory map does not show its state.
+        if live_part(item):
+            return b""
+        content.update(repr(sorted(serialization.versions_for(item.pickle)["packages"].items())).encode())
+        for part in (item.pickle, *item.buffers):
+            content.update(len(part).to_bytes(8))
+            content.update(part)
+    return content.digest()
+
+
+def _variables(space: dict[str, object]) -> dict[str, object]:
+    """Return the user's variables, without those of Python, IPython and RustRay."""
+    return {
+        name: value
+        for name, value in space.copy().items()
+        if not (name.startswith("__") and name.endswith("__")) and name not in ("get_ipython", "_dh")
+    }
+
+
+def _is_module(value: object) -> bool:
+    return issubclass(type(value), ModuleType)
+
+
+def _has_widget(parts: Iterable[Part]) -> bool:
+    widgets = imported("ipywidgets")
+    return widgets is not None and any(issubclass(type(part.value), widgets.Widget) for part in parts)
+
+
+def _is_figure(value: object) -> bool:
+    if not imported("matplotlib.figure"):
+        return False
+    from rustray._integrations.matplotlib_backend import is_drawing
+
+    return is_drawing(value)
+
+
+def _leads_to_settings(path: tuple[str, ...], space: dict[str, object]) -> bool:
+    value = space[path[0]]
+    for attribute in path[1:]:
+        if _is_module(value):
+            value = getattr(value, attribute, None)
+    return class_name(type(value)) in SETTINGS_CLASSES
+
+
+def _without_stars(imports: Iterable[Import]) -> Iterable[Import]:
+    for entry in imports:
+        if entry.name != "*":
+            yield entry
+        elif (module := sys.modules.get(entry.module)) is not None:
+            public = [name for name in vars(module) if not name.startswith("_")]
+            for name in getattr(module, "__all__", public):
+                yield Import(name, entry.module, name, f"from {entry.module} import {name}")
+
+
+def _has_given(entry: Import, value: object) -> bool:
+    """Return whether an import gives this value. The cell may have skipped it, or assigned the name again."""
+    module = sys.modules.get(entry.module)
+    if module is None or type(value) in ATOMS:
+        return False
+    if entry.member:
+        return getattr(module, entry.member, _MISSING) is value
+    return value is module or value is sys.modules.get(entry.module.partition(".")[0])
+
+
+@stable_name("cell_imports")
+def _run_imports(source: str) -> dict[str, object]:
+    variables: dict[str, object] = {}
+    exec(source, {}, variables)
+    return variables

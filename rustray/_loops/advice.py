@@ -1,0 +1,83 @@
+"""The ways out for a loop that changes an object. The planner and the workers give the same advice."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterator, Mapping
+from types import ModuleType
+
+from rustray._loops.shared_parts import is_immutable, parts_in
+
+
+def _quoted(names: Collection[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def private_advice(names: Collection[str]) -> str:
+    return (
+        f"If no iteration depends on what another has left in {_quoted(names)}, and you do not need these changes "
+        f"afterwards, add --private {' '.join(names)}"
+    )
+
+
+def may_be_private(value: object) -> bool:
+    """Return whether to advise `--private`. With it, a counter or a list of results would silently stay as it is."""
+    return not (
+        value is None or is_immutable(value) or isinstance(value, list | set | deque | ModuleType | Iterator)
+    )
+
+
+def explain_changes(inputs: Collection[str], variables: Mapping[str, object], *, has_results: bool) -> str:
+    """Return the refusal for all `inputs` and outside `variables` that a worker has changed."""
+    sentences = []
+    private = list(inputs) if has_results else []
+    if inputs:
+        sentences.append(
+            f"The loop has changed its input {_quoted(inputs)}, but the workers have only copies of the inputs."
+        )
+        sentences.append(_copy_advice(inputs))
+    if variables:
+        sentences.append(
+            f"The loop has changed {_quoted(variables)} in a worker, where the notebook and other iterations cannot "
+            "see it."
+        )
+    for name, value in variables.items():
+        is_private = has_results and may_be_private(value)
+        if is_private:
+            private.append(name)
+        if isinstance(value, Iterator):
+            sentences.append(f"Read it in the `for` line, as in `for x, item in zip(xs, {name})`.")
+        elif any(map(_ends_with_default, parts_in([value]))):
+            sentences.append(
+                f"The defaultdict in `{name}` adds each missing key that the code looks up. Write "
+                ".get(key, default) instead of [key]."
+            )
+        elif not is_private:
+            sentences.append(
+                f"If `{name}` collects results, change it by its own name in the body of the loop, and not in a "
+                "function. Use a line such as results.append(y), results[key] = y or total += y."
+            )
+    if private:
+        sentences.append(private_advice(private))
+    return " ".join(sentences)
+
+
+def _ends_with_default(value: object) -> bool:
+    """Return whether the newest key of a `defaultdict` has the default value, as it does after a mere lookup."""
+    if isinstance(value, defaultdict) and value and value.default_factory:
+        with contextlib.suppress(Exception):  # the factory is the user's code, and this is only for advice
+            return repr(next(reversed(value.values()))) == repr(value.default_factory())
+    return False
+
+
+def _copy_advice(inputs: Collection[str]) -> str:
+    copies = "; ".join(f"{name} = copy.deepcopy({name})" for name in inputs)
+    return f"Begin the body with {copies}, and end it with results.append({min(inputs)})."
+
+
+def for_changed_inputs(names: Collection[str], *, has_results: bool) -> str:
+    advice = _copy_advice(names)
+    if has_results:
+        advice += f" {private_advice(names)}"
+    return advice

@@ -1,0 +1,1 @@
+"""Finds the loop-carried dependences of a body, and divides it (loop fission). Start with `plan`."""

@@ -1,0 +1,127 @@
+"""Chooses the one loop of a cell that runs in parallel, before any line runs. A wrong guess costs only time."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+from types import SimpleNamespace
+from typing import NamedTuple
+
+from rustray._base.errors import OptionError
+from rustray._base.text.hidden_names import with_user_names
+from rustray._cells.code.uses import Action, find_uses
+from rustray._cells.options import RemoteOptions
+from rustray._loops.compiler.effects import Effects, has_slow_name
+from rustray._loops.compiler.induction import find_induction_variables, with_counters
+from rustray._loops.compiler.locate import Candidate, Loop, find_candidates, read_loop
+from rustray._loops.compiler.no_loop import NO_LOOP, library_loop_advice
+from rustray._loops.compiler.plan import InputRules, Planner
+from rustray._loops.compiler.scope import Scope, Variables, names_used_by
+from rustray._loops.compiler.syntax import (
+    REFUSAL_PREFIX,
+    called_name,
+    calls_in,
+    root_of,
+    whole_lines,
+    with_single_targets,
+    write_of,
+)
+
+
+class Choice(NamedTuple):
+    """`note` explains why a loop that seems slower stays in the kernel, or is ""."""
+
+    loop: Loop
+    note: str = ""
+
+
+def choose_loop(statements: list[ast.stmt], options: RemoteOptions, variables: Variables) -> Choice:
+    """Return the first candidate, unless it is plainly quick and another one is not. Raises OptionError."""
+    candidates = find_candidates(statements)
+    if all(candidate.comprehension and _is_quick(candidate, variables) for candidate in candidates):
+        if advice := library_loop_advice(statements):
+            raise OptionError(REFUSAL_PREFIX + advice)
+        if not candidates:
+            raise OptionError(REFUSAL_PREFIX + NO_LOOP)
+    first = candidates[0]
+    best = _best(candidates, options, variables)
+    if best is not first and (reason := _refusal_in_source(statements, best, options, variables)):
+        if not _refusal_in_source(statements, first, options, variables):
+            note = f"The loop in line {best.statement.lineno} runs in the notebook, and not in parallel: {reason}"
+            return Choice(read_loop(statements, first, options), note)
+    return Choice(read_loop(statements, best, options))
+
+
+def would_run_in_parallel(statements: list[ast.stmt], options: RemoteOptions, variables: Variables) -> bool:
+    """Return whether the source of a cell with a loop shows no reason to refuse its slow loop."""
+    best = _best(find_candidates(statements), options, variables)
+    return not _refusal_in_source(statements, best, options, variables)
+
+
+def _best(candidates: list[Candidate], options: RemoteOptions, variables: Variables) -> Candidate:
+    def rank(candidate: Candidate) -> tuple[bool, ...]:
+        return _is_quick(candidate, variables), bool(candidate.comprehension), not _has_bar(candidate)
+
+    first = candidates[0]
+    # These options would mean something else for another loop.
+    is_meant = options.wanted or names_used_by(first.statement).intersection(options.private)
+    if len(candidates) == 1 or is_meant or not _is_quick(first, variables):
+        return first
+    return min(candidates, key=rank)
+
+
+def _is_quick(candidate: Candidate, variables: Variables) -> bool:
+    """Return whether a loop only prepares. Arithmetic may be slow in an inner loop, and as a matrix product."""
+    loop = candidate.statement
+    nodes = [node for statement in loop.body for node in ast.walk(statement)]
+    inner_loops = sum(isinstance(node, ast.For | ast.While | ast.comprehension) for node in nodes)
+    if candidate.comprehension:
+        inner_loops -= 1  # it has only one input
+    if inner_loops or any(isinstance(node, ast.MatMult | ast.Await) for node in nodes):
+        return False
+    effects = Effects(Scope([loop], (), variables))
+    return not any(map(effects.weight, calls_in(*loop.body)))
+
+
+def _has_bar(candidate: Candidate) -> bool:
+    return any(called_name(call).startswith(("tqdm", "trange")) for call in calls_in(candidate.statement))
+
+
+def _refusal_in_source(
+    statements: list[ast.stmt], candidate: Candidate, options: RemoteOptions, variables: Variables
+) -> str:
+    """Plan a loop without its inputs, and without running the lines above it. Return why it is refused, or ""."""
+    try:
+        loop = read_loop(statements, candidate, options)
+        variables = variables._replace(space=_expected_variables(loop, variables))
+        body = loop.statement.body
+        counters = find_induction_variables(
+            Effects(Scope(body, loop.clause.names, variables)), loop.statement.iter
+        )
+        scope = Scope(body, with_counters(loop.clause, counters).names, variables, private=loop.private)
+        rules = InputRules(counters=[counter.name for counter in counters])
+        Planner(Effects(scope), loop, options, rules).plan()
+    except OptionError as error:
+        return with_user_names(str(error)).removeprefix(REFUSAL_PREFIX)
+    return ""
+
+
+def _expected_variables(loop: Loop, variables: Variables) -> dict[str, object]:
+    """Return the notebook's variables, with stand-ins for the missing objects that the loop plainly changes."""
+    above = find_uses(loop.above)
+    outdated = above.names(Action.ASSIGN)
+    space = {name: value for name, value in variables.space.items() if name not in outdated}
+    for statement in loop.above:
+        match statement:
+            case ast.Assign([ast.Name(name)], value):
+                with contextlib.suppress(ValueError, TypeError):  # it is not a literal
+                    space[name] = ast.literal_eval(value)
+    body = ast.Module(with_single_targets(loop.statement.body), [])
+    for write in filter(None, map(write_of, ast.walk(body))):
+        is_number = isinstance(write.statement, ast.AugAssign) and not write.keys
+        space.setdefault(write.root.id, 0 if is_number else [])
+    methods = [call for call in whole_lines(body) if isinstance(call.func, ast.Attribute)]
+    models = {root_of(call.func) for call in methods if has_slow_name(call)} - above.names(Action.IMPORT)
+    for name in filter(None, models.union(loop.private)):
+        space.setdefault(name, SimpleNamespace())
+    return space

@@ -1,0 +1,148 @@
+"""Lowers a list, set or dict comprehension to a `for` loop.
+
+`ys = np.array([f(x, y) for x in xs if x for y in range(x)])` runs as `ys = np.array(call())`. So Python still decides
+whether and when the comprehension is evaluated. The call runs this loop, and returns `RESULT`:
+
+    for X in xs:
+        RESULT.extend([f(x, y) for x in [X] if x for y in range(x)])
+
+`X` and `RESULT` stand for hidden names. The simple way is a body with `RESULT.append(f(X, Y))`. But no renaming reaches
+the `x` in `df.query("a > @x")`. Here `x` stays a local variable with its own name, also in a traceback.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import copy
+from collections.abc import Iterator
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from rustray._base.errors import OptionError, TaskError
+from rustray._base.text.hidden_names import input_name, result_name, with_user_names
+from rustray._cells.options import RemoteOptions
+from rustray._loops.compiler.syntax import blocks_of, names_in, refusal
+from rustray._loops.worker.aliases import all_objects
+
+Expression = ast.ListComp | ast.SetComp | ast.DictComp
+AS_STATEMENT = "If the repair needs lines of its own, write the comprehension as a `for` loop."
+_KINDS: dict[type, type] = {ast.ListComp: list, ast.SetComp: set, ast.DictComp: dict}
+
+
+class Comprehension(NamedTuple):
+    """The user's `expression`, the `loop` that replaces it, and the hidden variable for its `result`."""
+
+    expression: Expression
+    loop: ast.For
+    result: str
+
+    @property
+    def kept_inputs(self) -> list[str]:
+        """The variables of the loop whose objects plainly become a part of the result, as `m` in `(m, score(m))`."""
+        return list(map(input_name, _kept_names(self.expression)))
+
+
+def _kept_names(node: ast.AST) -> Iterator[str]:
+    if isinstance(node, ast.Name):
+        yield node.id
+    elif isinstance(node, Expression | ast.Tuple | ast.List | ast.Set | ast.Dict | ast.IfExp | ast.BoolOp):
+        for child in ast.iter_child_nodes(node):
+            yield from _kept_names(child)
+
+
+def comprehensions_in(statement: ast.stmt) -> Iterator[Comprehension]:
+    """Yield the comprehensions that a statement evaluates at most once, outside of its blocks."""
+    target = ""
+    evaluated: ast.AST = statement
+    match statement:
+        case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name)):
+            target = name
+        case ast.If(test=head) | ast.For(iter=head):
+            evaluated = head
+        case _ if blocks_of(statement):
+            return
+    for expression in _evaluated_once(evaluated):
+        yield _lower(expression, target)
+
+
+def _evaluated_once(node: ast.AST) -> Iterator[Expression]:
+    if isinstance(node, Expression) and not node.generators[0].is_async:
+        yield node
+    if isinstance(node, Expression | ast.GeneratorExp):
+        yield from _evaluated_once(node.generators[0].iter)
+    elif not isinstance(node, ast.Lambda | ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+        for child in ast.iter_child_nodes(node):
+            yield from _evaluated_once(child)
+
+
+def _lower(expression: Expression, target: str) -> Comprehension:
+    kind = _KINDS[type(expression)]
+    result = result_name(kind, target)
+    inner = copy.deepcopy(expression)
+    if isinstance(inner, ast.SetComp):  # the order of a set depends on the order in which it gets its items
+        inner = ast.copy_location(ast.ListComp(inner.elt, inner.generators), inner)
+    method = ast.Attribute(ast.Name(result, ast.Load()), "extend" if kind is list else "update", ast.Load())
+    first = inner.generators[0]
+    loop = ast.For(first.target, first.iter, [ast.Expr(ast.Call(method, [inner], []))], [])
+
+    variables = [name.id for name in names_in(loop.target)]
+    for name in names_in(loop.target):
+        name.id = input_name(name.id)
+    one_input = ast.Tuple([ast.Name(input_name(variable), ast.Load()) for variable in variables], ast.Load())
+    first.target = ast.Tuple([ast.Name(variable, ast.Store()) for variable in variables], ast.Store())
+    first.iter = ast.List([one_input], ast.Load())
+    return Comprehension(expression, ast.fix_missing_locations(ast.copy_location(loop, expression)), result)
+
+
+def check_options(comprehension: Comprehension, options: RemoteOptions) -> None:
+    """Raise OptionError for an option that needs a `for` statement."""
+    if options.background:
+        option, problem = "-b", "the cell would end before it has its value"
+    elif options.wanted:
+        option, problem = "-o", "its values would be collected twice"
+    elif options.map_options.get("errors") == "keep":
+        option, problem = "--keep-errors", "it would lack the items that have failed"
+    else:
+        return
+    raise refusal(
+        comprehension.loop.lineno,
+        f"has a comprehension, and with {option} {problem}. Remove {option}, or write a `for` loop.",
+    )
+
+
+@contextlib.contextmanager
+def collecting(comprehension: Comprehension, space: dict[str, Any]) -> Iterator[object]:
+    """Yield the empty container that the loop fills in this block. The notebook has it only meanwhile."""
+    container = space[comprehension.result] = _KINDS[type(comprehension.expression)]()
+    try:
+        yield container
+        _check_closures(comprehension.expression, container)
+    except BaseException as error:
+        container.clear()  # the traceback keeps this frame
+        if isinstance(error, OptionError) and not isinstance(error, TaskError):
+            error.args = (f"{with_user_names(str(error))}\n{AS_STATEMENT}",)
+        if hasattr(error, "__notes__"):
+            error.__notes__ = list(map(with_user_names, error.__notes__))
+        raise
+    finally:
+        for name in comprehension.result, *(name.id for name in names_in(comprehension.loop.target)):
+            space.pop(name, None)
+
+
+def _check_closures(expression: Expression, container: object) -> None:
+    """In plain Python, all functions of `[lambda: x for x in xs]` share one `x`. Here each iteration has its own."""
+    own = {name.id for name in names_in(*(generator.target for generator in expression.generators))}
+    bodies = [node.body for node in ast.walk(expression) if isinstance(node, ast.Lambda)]
+    captured = own.intersection(name.id for name in names_in(*bodies))
+    if not captured:
+        return
+    for value in all_objects([container]).values():
+        # If another function has created a lambda, the name of that function comes first.
+        if type(value) is FunctionType and value.__code__.co_qualname.startswith("<"):
+            for name in sorted(captured.intersection(value.__code__.co_freevars)):
+                raise refusal(
+                    expression.lineno,
+                    f"keeps a lambda that reads `{name}` later, when plain Python has only the last `{name}`. "
+                    f"Give the lambda the parameter {name}={name}.",
+                )

@@ -1,0 +1,295 @@
+"""Guesses from the code what a line changes, and whether it is slow.
+
+A wrong guess costs time, or ends with the error of a later check. `may_have_effects` is the exception, because no check
+sees the state of modules and compiled code. So it answers no only for calls that it knows.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import io
+import logging
+import re
+import time
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from numbers import Number
+from pathlib import PurePath
+from types import FunctionType, ModuleType
+from typing import Any
+
+from rustray._cells.code.assigned_names import top_level
+from rustray._integrations import class_name, package_of
+from rustray._integrations.random_numbers import is_generator
+from rustray._integrations.streams import standard_name
+from rustray._loops.compiler.drawing import Drawing, is_figure_part
+from rustray._loops.compiler.scope import UNKNOWN, Scope, member, names_used_by
+from rustray._loops.compiler.syntax import (
+    Write,
+    called_name,
+    calls_in,
+    chain_of,
+    names_in,
+    root_of,
+    write_of,
+)
+from rustray._loops.shared_parts import Parts, can_collect, parts_in
+from rustray._loops.worker.snapshots import CONTAINERS
+from rustray._pickling.serialization.global_names import attribute_chains, code_names
+from rustray._pickling.serialization.modules import is_local
+from rustray._pickling.serialization.parts import is_mutable
+
+_QUICK = re.compile(
+    "print|display|len|int|float|str|repr|bool|list|tuple|set|dict|sorted|reversed|round|abs|range|enumerate|zip|any|all|"
+    "isinstance|append|extend|add|update|insert|setdefault|pop|remove|discard|keys|values|items|get|index|count|sort|"
+    "format|join|(deep)?copy|heap.*|insort|(nan|arg)?(min|max|sum|mean|std|median)(imum)?|sqrt|where|concat(enate)?|cat|"
+    "merge|(.|column_)?stack|(as)?array|zeros|ones|DataFrame|Series|union|item|tolist|astype|reshape|flatten|ravel|"
+    "reset_index|globals|locals"
+)
+"""The names of functions and methods that are hardly the slow part of a loop."""
+_SLOW = re.compile("fit|train|solve|run|simul|integrate|minimi|optimi|cross_val|step|backward")
+_COMPUTING = "numpy", "scipy", "pandas", "sklearn", "torch", "xarray", "polars", "math", "statistics"
+_STANDARD = "builtins", "copy", "_heapq", "_bisect", "IPython"
+_READS_FILES = re.compile(
+    "read|load|open|fromfile|fromtxt|seek|getvalue|getbuffer|system|getoutput|magic|subprocess|shutil|Image|"
+    "^(run|call|check_.*|copy.*|move|rename|replace|remove|unlink|exists|stat|getsize|glob|listdir)$"
+)
+_SHOWS = re.compile(
+    r"p?print(_.*)?|display(_.*)?|show|clear_output|stdout|stderr|tqdm|system|run_(line|cell)_magic|"
+    "debug|info|warn(ing)?|error|exception|critical"
+)
+"""The names in code that prints or displays. A wrong guess changes only when the output appears."""
+SAVES = re.compile(r"save|to_|dump$")
+_CHANGE_ARGUMENT = frozenset({"heappush", "heappushpop", "heapreplace", "insort"})
+_CLOCKS = time.time, time.time_ns, time.perf_counter, time.perf_counter_ns, time.monotonic, time.process_time
+DATABASE_METHODS = frozenset({"execute", "executemany", "commit", "to_sql", "insert_one", "insert_many"})
+_WRITERS = frozenset({"PdfPages", "ExcelWriter", "DictWriter", "tqdm"})
+
+
+class Weight(IntEnum):
+    QUICK = 0
+    UNKNOWN = 1
+    SLOW = 2
+
+
+def has_slow_name(call: ast.Call) -> bool:
+    return _SLOW.match(called_name(call)) is not None
+
+
+def is_output(value: object) -> bool:
+    """Return whether a value is a figure, a written file or a progress bar, for which a copy would be useless."""
+    if isinstance(value, io.IOBase):
+        is_data = isinstance(value, io.StringIO | io.BytesIO) and not value.closed and value.getvalue()
+        return not (value.closed or is_data or standard_name(value)) and value.writable()
+    if class_name(type(value)) == "h5py._hl.files.File":
+        return bool(value) and getattr(value, "mode", "") == "r+"
+    is_writer = class_name(type(value)) == "_csv.writer" or any(
+        base.__name__ in _WRITERS for base in type(value).__mro__
+    )
+    return is_writer or is_figure_part(value)
+
+
+class Effects:
+    """The guesses for one body.
+
+    Attributes
+    ----------
+    writes
+        The statements that have the form of a simple write, into plain data from outside.
+    changed
+        The outside variables that the code seems to change, each with the objects that may change.
+    """
+
+    def __init__(self, scope: Scope) -> None:
+        self.scope = scope
+        self.drawing = Drawing(scope)
+        self.writes: dict[ast.stmt, Write] = {}
+        for write in filter(None, map(write_of, top_level(scope.statements))):
+            if can_collect(scope.outside.get(write.root.id)):
+                self.writes[write.statement] = write
+        flat = {write.root for write in self.writes.values() if not write.keys}
+        is_deep = {write.root.id: True for write in self.writes.values() if write.keys}
+        for part in self.changes(*scope.statements):
+            if (name := root_of(part)) in scope.outside:
+                is_deep[name] = is_deep.get(name, False) or chain_of(part)[0] not in flat
+        self.changed: dict[str, Parts] = {}
+        for name in sorted(is_deep):
+            value = scope.outside[name]
+            if is_deep[name] and not is_output(value):
+                self.changed[name] = Parts(parts_in([value]))
+            else:
+                self.changed[name] = Parts(filter(is_mutable, [value]))
+        self._reached: dict[str, set[str]] = {}
+
+    def reached(self, names: Iterable[str]) -> set[str]:
+        """Add the variables that the functions of these names read, and the changed ones that share their objects."""
+        names = set(names)
+        for name in names - self._reached.keys():
+            read = self.scope.search(name).names
+            others = self.changed.keys() - read
+            parts = parts_in(map(self.scope.outside.get, read)) if others else []
+            sharing = {other for other in others if any(part in self.changed[other] for part in parts)}
+            self._reached[name] = read | sharing
+        return names.union(*(self._reached[name] for name in names))
+
+    def used_by(self, *nodes: ast.stmt | ast.expr) -> set[str]:
+        """Return the variables that this code may read, assign or change."""
+        return self.reached(name for node in nodes for name in names_used_by(node))
+
+    def keeps_objects(self, name: str) -> bool:
+        """Return whether a variable keeps the objects that are written into it. An array copies their content."""
+        value = self.scope.outside[name]
+        if isinstance(value, dict | list | set | tuple | deque):
+            return True
+        return not hasattr(value, "columns") and getattr(value, "dtype", None) == "O"
+
+    def is_into_container(self, write: Write) -> bool:
+        """Return whether the receiver is the variable itself, and keeps what it gets. A Counter computes with it."""
+        kind = type(self.scope.outside[write.root.id])
+        return not write.keys and kind in CONTAINERS and kind is not Counter
+
+    def is_setting(self, statement: ast.stmt) -> bool:
+        """With a fixed key, as in `knobs["level"] = x`, a line may set a parameter that a module reads."""
+        match statement:
+            case ast.Assign(targets=[ast.Subscript() as target]) if root_of(target) in self.scope.outside:
+                keys = {name.id for name in names_in(target) if name is not chain_of(target)[0]}
+                return keys.isdisjoint(self.scope.own) and keys.isdisjoint(self.changed)
+        return False
+
+    def _owner(self, node: ast.expr) -> object:
+        """Return the object whose method or item this is: the list for `run.scores.append`, and otherwise the variable.
+
+        A list also stands for a variable of the iteration, whose value is not known yet.
+        """
+        value = self.scope.values.get(root_of(node), [])
+        match chain_of(node):
+            case [_, ast.Attribute(attr=name), _, *_] if not isinstance(value, ModuleType):
+                part = getattr(value, "__dict__", {}).get(name)
+                return part if can_collect(part) else value
+        return value
+
+    def is_clock(self, call: ast.Call) -> bool:
+        function = self.scope.function(call)
+        if function is None:  # a method, or the body imports the module
+            return called_name(call) in ("now", "utcnow") or ast.unparse(call.func) in (
+                "time.time",
+                "time.perf_counter",
+            )
+        return any(function is clock for clock in _CLOCKS)
+
+    def reads_clock(self, call: ast.Call) -> bool:
+        """Return whether a call measures the time, also inside a function of the notebook whose value it uses."""
+        if not self.scope.is_whole_line(call):
+            for helper in self.scope.search(root_of(call.func)).functions:
+                for name, chains in attribute_chains(helper.__code__).items():
+                    members = [member(helper.__globals__.get(name), attributes) for attributes in chains]
+                    if any(function is clock for function in members for clock in _CLOCKS):
+                        return True
+        return self.is_clock(call)
+
+    def weight(self, call: ast.Call) -> Weight:
+        call = self.scope.original(call)
+        function = self.scope.function(call)
+        receiver = self._owner(call.func)
+        name = called_name(call)
+        if self.drawing.is_of_matplotlib(call) or is_output(receiver) or self.is_clock(call):
+            return Weight.QUICK
+        if self._is_misspelled(call):
+            return Weight.QUICK
+        module = str(getattr(function or type(receiver), "__module__", ""))
+        if module == "__main__" or is_local(module) or has_slow_name(call):
+            return Weight.UNKNOWN if isinstance(function, type) else Weight.SLOW
+        is_familiar = package_of(function) in (*_COMPUTING, *_STANDARD) or can_collect(receiver)
+        if self.drawing.draws(call) or (is_familiar and _QUICK.fullmatch(name)):
+            return Weight.QUICK
+        return Weight.UNKNOWN
+
+    def _is_misspelled(self, call: ast.Call) -> bool:
+        """A call such as `ys.apend(y)` has no effect but its error, which should come at once."""
+        match call.func:
+            case ast.Attribute(ast.Name(name), method):
+                value = self.scope.outside.get(name)
+                return type(value) in (list, dict, set) and not hasattr(value, method)
+        return False
+
+    def may_have_effects(self, *statements: ast.stmt) -> bool:
+        """Return whether code may change files, modules or compiled objects that the lines after it use."""
+        for call in calls_in(*statements):
+            name = called_name(call)
+            if name in ("savefig", "flush", "close") and self._reads_files_after(call):
+                return True
+            is_numerical = package_of(self.scope.function(call)) in _COMPUTING
+            only_computes = is_numerical and not (self.scope.is_whole_line(call) or _READS_FILES.search(name))
+            if self.weight(call) and not only_computes:
+                return True
+        changed = [self._owner(part) for part in self.changes(*statements)]
+        return not all(can_collect(value) or is_output(value) for value in changed)
+
+    def may_show_output(self, *statements: ast.stmt) -> bool:
+        """Return whether code may print or display, also through the notebook's functions."""
+        names: set[str] = set()
+        for call in calls_in(*statements):
+            files = [ast.unparse(keyword.value) for keyword in call.keywords if keyword.arg == "file"]
+            # `print(x, file=log)` shows nothing, but `print(x, file=sys.stderr)` does.
+            dotted = files[0] if files else ast.unparse(call.func).removesuffix(".write")
+            names.add(dotted.rpartition(".")[2])
+            function = self.scope.function(call)
+            if isinstance(function, FunctionType) and is_local(function.__module__):
+                names.update(code_names(function.__code__))
+        for helper in self.scope.helpers(*statements):
+            names.update(code_names(helper.__code__))
+        return any(map(_SHOWS.fullmatch, names))
+
+    def _reads_files_after(self, call: ast.Call) -> bool:
+        end = call.end_lineno, call.end_col_offset
+        later = [
+            other for other in calls_in(*self.scope.statements) if (other.lineno, other.col_offset) > end
+        ]
+        return any(map(_READS_FILES.search, self.scope.called_names(*later)))
+
+    def changes(self, *nodes: ast.AST) -> Iterator[ast.expr]:
+        """Yield the parts of variables that code assigns, and the methods that it calls for their effect."""
+        for node in top_level(nodes):
+            match node:
+                case ast.Attribute(ctx=ast.Store() | ast.Del()) | ast.Subscript(ctx=ast.Store() | ast.Del()):
+                    yield node
+                case ast.AugAssign(target=ast.Name() as target):
+                    yield target
+                case ast.Call(args=[first, *_]) if called_name(node) in _CHANGE_ARGUMENT:
+                    yield first
+                case ast.Call(func=ast.Attribute(value=receiver, attr=name) as method):
+                    is_for_effect = self.scope.is_whole_line(node) or name == "setdefault"
+                    if is_for_effect and not (SAVES.match(name) or self.drawing.draws(node)):
+                        if not self._has_no_state(receiver):
+                            yield method
+
+    def _has_no_state(self, receiver: ast.expr) -> bool:
+        """Return whether the methods of an expression such as `args.folder` change nothing that the notebook has."""
+        value = self.scope.values.get(root_of(receiver), UNKNOWN)
+        for link in chain_of(receiver)[1:]:
+            is_library = isinstance(value, ModuleType) and not is_local(value.__name__)
+            if is_library or _is_stateless(value):
+                return True
+            value = _follow(value, link)
+        return isinstance(value, ModuleType | type) or _is_stateless(value)
+
+
+def _is_stateless(value: object) -> bool:
+    is_logger = isinstance(value, logging.Logger | logging.LoggerAdapter)
+    is_logger = is_logger or class_name(type(value)) == "loguru._logger.Logger"
+    return is_logger or is_generator(value) or isinstance(value, str | bytes | Number | PurePath)
+
+
+def _follow(value: Any, link: ast.expr) -> object:
+    """Return an attribute or an item. For a key that the body computes, the first item stands for all."""
+    with contextlib.suppress(Exception):  # the line counts as a change then
+        match link:
+            case ast.Attribute(attr=name):
+                return getattr(value, name)
+            case ast.Subscript(slice=ast.Constant(value=key)) if type(value) in (dict, list, tuple):
+                return value[key]
+            case _ if type(value) in (dict, list, tuple):
+                return next(iter(value.values() if type(value) is dict else value))
+    return UNKNOWN

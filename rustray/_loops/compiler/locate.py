@@ -1,0 +1,225 @@
+"""Finds the loops of a cell, also below `if`, `try` and `with`. It makes the refusals that need only the source."""
+
+from __future__ import annotations
+
+import ast
+from argparse import ArgumentTypeError
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from rustray._base.errors import OptionError
+from rustray._base.text.hidden_names import input_name, with_user_names
+from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.scripts import lines_of_run
+from rustray._cells.code.uses import Action, find_uses
+from rustray._cells.options import MapClause, RemoteOptions, map_clause
+from rustray._loops.compiler.comprehensions import Comprehension, check_options, comprehensions_in
+from rustray._loops.compiler.syntax import (
+    blocks_of,
+    called_name,
+    head_of,
+    is_mode,
+    jumps,
+    names_in,
+    refusal,
+    replaced,
+)
+
+_RESOURCES = frozenset(
+    {
+        *("open", "File", "ZipFile", "StringIO", "BytesIO", "Dataset", "open_dataset", "HDFStore", "connect"),
+        *("TemporaryDirectory", "NamedTemporaryFile", "ExcelWriter", "PdfPages", "tqdm", "trange"),
+        *("closing", "suppress", "nullcontext", "localcontext"),
+    }
+)
+"""These contexts have no effect that the workers would miss."""
+BELOW_READS_PRIVATE = (
+    "reads `{0}`, but with --private its changes stay in the workers. Collect what you need in the loop, as in "
+    "results.append(copy.deepcopy({0})). To use the unchanged object, move this line to a new cell."
+)
+
+
+class Candidate(NamedTuple):
+    """A loop that may run in parallel. `path` has the blocks around it, and then the cell's statement that has it."""
+
+    statement: ast.For
+    path: list[ast.stmt]
+    comprehension: Comprehension | None = None
+
+
+class Loop(NamedTuple):
+    """The loop of a cell.
+
+    Attributes
+    ----------
+    blocks
+        The `if`, `try` and `with` statements around it, from the outside in.
+    above, below
+        The statements that run before it, and those that may run after it. They include lines inside these blocks.
+    outermost
+        The top-level statement that contains it.
+    private
+        The variables of `--private`, by their names in `statement`.
+    comprehension
+        The origin of `statement`, unless the user has written a `for` statement.
+    """
+
+    statement: ast.For
+    clause: MapClause
+    blocks: list[ast.stmt]
+    above: list[ast.stmt]
+    below: list[ast.stmt]
+    outermost: ast.stmt
+    private: tuple[str, ...]
+    comprehension: Comprehension | None
+
+    @property
+    def line(self) -> str:
+        return for_line(self.statement)
+
+    @property
+    def contexts(self) -> list[ast.withitem]:
+        return [item for block in self.blocks if isinstance(block, ast.With) for item in block.items]
+
+    @property
+    def has_cleanup(self) -> bool:
+        """Whether the end of a block around the loop runs code, which may close a file."""
+        return bool(self.contexts) or any(
+            isinstance(block, ast.Try) and block.finalbody for block in self.blocks
+        )
+
+
+def for_line(loop: ast.For) -> str:
+    head = ast.For(loop.target, loop.iter, [ast.Pass()], [], lineno=0)
+    return with_user_names(ast.unparse(head).rpartition(":")[0])
+
+
+def find_candidates(statements: list[ast.stmt]) -> list[Candidate]:
+    """Return the outermost `for` statements, and then the comprehensions. Those inside blocks follow the others."""
+    return sorted(
+        _candidates(statements, []),
+        key=lambda candidate: (bool(candidate.comprehension), len(candidate.path) > 1),
+    )
+
+
+def _candidates(statements: list[ast.stmt], blocks: list[ast.stmt]) -> Iterator[Candidate]:
+    for statement in statements:
+        path = [*blocks, statement]
+        for comprehension in comprehensions_in(statement):
+            yield Candidate(comprehension.loop, path, comprehension)
+        if isinstance(statement, ast.For):
+            yield Candidate(statement, path)
+        elif isinstance(statement, ast.If | ast.Try | ast.With):
+            for block in blocks_of(statement):
+                yield from _candidates(block, path)
+
+
+def read_loop(statements: list[ast.stmt], candidate: Candidate, options: RemoteOptions) -> Loop:
+    """Describe one of the loops in the `statements` of a cell. Raises OptionError."""
+    statement, path, comprehension = candidate
+    try:
+        clause = map_clause(f"{ast.unparse(statement.target)} in ({ast.unparse(statement.iter)})")
+    except ArgumentTypeError:
+        target = with_user_names(ast.unparse(statement.target))
+        raise refusal(
+            statement.lineno,
+            f"assigns each input to `{target}`. Use a variable, as in `for x in xs`.",
+        ) from None
+    above: list[ast.stmt] = []
+    below: list[ast.stmt] = []
+    candidates = [statements]
+    for step in path:
+        block = next(block for block in candidates if step in block)
+        above += block[: block.index(step)]
+        below[:0] = block[block.index(step) + 1 :]
+        candidates = blocks_of(step)
+        if isinstance(step, ast.With):
+            above.append(head_of(step))
+        elif isinstance(step, ast.Try):
+            below[:0] = [
+                later for later in (*step.orelse, *step.finalbody) if later.lineno > statement.lineno
+            ]
+    if comprehension:
+        check_options(comprehension, options)
+        rest = replaced(path[-1], [(comprehension.expression, ast.List([], ast.Load()))])
+        below.insert(0, ast.fix_missing_locations(rest))
+    private = [input_name(name) if input_name(name) in clause.names else name for name in options.private]
+    loop = Loop(
+        statement,
+        clause,
+        blocks=path[:-1],
+        above=above,
+        below=[*statement.orelse, *below],
+        outermost=path[0],
+        private=tuple(private),
+        comprehension=comprehension,
+    )
+    _check_body(statement.body)
+    _check_contexts(loop)
+    _check_options(loop, options)
+    return loop
+
+
+def _check_body(body: list[ast.stmt]) -> None:
+    for jump in jumps(body):
+        if isinstance(jump, ast.Break):
+            raise refusal(
+                jump.lineno,
+                "ends the loop with `break`, but later iterations run at the same time. Append each result to a list, "
+                "and choose among them below the loop.",
+            )
+    for statement in body:
+        if scripts := lines_of_run([statement]):
+            raise refusal(
+                statement.lineno,
+                f"has `%run {scripts[0]}`, but the loop cannot see which variables a script assigns. If you need none "
+                "of them, write `!python` instead of `%run`. Otherwise call a function of the script, or write the "
+                "loop as %%remote --map 'x in xs'.",
+            )
+
+
+def _check_contexts(loop: Loop) -> None:
+    """If the loop does not use the object of a `with`, that line can only be there for an effect on the process."""
+    read = find_uses([loop.statement]).names(Action.READ)
+    for item in loop.contexts:
+        context = item.context_expr
+        name = called_name(context)
+        handle = item.optional_vars or context
+        is_used = not isinstance(handle, ast.Call) and any(part.id in read for part in names_in(handle))
+        is_redirection = name in ("redirect_stdout", "redirect_stderr", "catch_warnings", "patch")
+        if not (is_mode(item) or name in _RESOURCES or (is_used and not is_redirection)):
+            raise refusal(
+                context.lineno,
+                f"has `with {ast.unparse(context)}` around the loop, but the workers would run without its effect. "
+                "Move this line into the body of the loop.",
+            )
+
+
+def has_await(statements: list[ast.stmt]) -> bool:
+    return any(isinstance(node, ast.Await | ast.AsyncWith | ast.AsyncFor) for node in top_level(statements))
+
+
+def _check_options(loop: Loop, options: RemoteOptions) -> None:
+    for use in find_uses(loop.below).inputs:
+        if use.name in loop.private and use.action is Action.READ:
+            raise refusal(use.line, BELOW_READS_PRIVATE.format(use.name))
+    if options.private and has_await(loop.statement.body):
+        raise OptionError(
+            "%%remote --private: iterations with `await` overlap in their worker, so they would change one copy at the "
+            "same time. Create the object inside the loop."
+        )
+    if not options.background:
+        return
+    for block in loop.blocks:
+        if not isinstance(block, ast.If):
+            raise refusal(
+                block.lineno,
+                f"has a `{type(block).__name__.lower()}` around the loop, but with -b this block would end before the "
+                "loop does. Remove -b, or move the block into the body of the loop.",
+            )
+    if loop.below:
+        raise refusal(
+            loop.below[0].lineno,
+            "is below the loop, but with -b the cell ends before the loop does. Move these lines to a new cell, below "
+            "%rustray get.",
+        )

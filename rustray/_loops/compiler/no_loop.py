@@ -1,0 +1,56 @@
+"""The advice for a cell that has `--map`, but no loop of its own."""
+
+from __future__ import annotations
+
+import ast
+
+from rustray._cells.code.assigned_names import top_level
+from rustray._loops.compiler.syntax import called_name, calls_in, names_in
+
+NO_LOOP = (
+    "this cell has no `for` loop or comprehension outside of functions and `while` loops. If a function has the slow "
+    "loop, move that loop into the cell. Or remove %%remote --map, and replace the loop with "
+    "results = rustray.map(f, inputs)."
+)
+_JOBLIB = (
+    "line {} has `n_jobs`, so its loop is inside joblib. Remove %%remote --map, add `import joblib, "
+    'rustray.util.joblib`, and put the slow call below `with joblib.parallel_config("rustray"):`. Use n_jobs=-1.'
+)
+_OPTIONS_OF_APPLY = frozenset({"raw", "result_type", "by_row", "engine", "include_groups", "args"})
+_WINDOWS = frozenset({"rolling", "expanding", "resample"})
+
+
+def library_loop_advice(statements: list[ast.stmt]) -> str:
+    """Return the advice for the first call that has its loop inside pandas or joblib, or ""."""
+    for call in top_level(statements):
+        match call:
+            case ast.Call(ast.Attribute(table, "apply" | "progress_apply" as method), [_function]):
+                return (
+                    f"line {call.lineno} calls `{method}`, so its loop is inside pandas. Write a comprehension "
+                    f"instead, {_comprehension_for(call, table)}"
+                )
+            case ast.Call(keywords=keywords) if any(keyword.arg == "n_jobs" for keyword in keywords):
+                return _JOBLIB.format(call.lineno)
+    return ""
+
+
+def _comprehension_for(call: ast.Call, table: ast.expr) -> str:
+    keywords = {keyword.arg: keyword for keyword in call.keywords}
+    methods = set(map(called_name, calls_in(table)))
+    if keywords.keys() & _OPTIONS_OF_APPLY or methods & _WINDOWS:
+        return "as in [f(row) for _, row in df.iterrows()]."
+    axis = keywords.pop("axis", None)
+    has_rows = axis is not None and ast.unparse(axis.value) in ("1", "'columns'")
+    item = "row" if has_rows else "item"
+    while any(name.id == item for name in names_in(call)):
+        item += "_"
+    value = ast.unparse(ast.Call(call.args[0], [ast.Name(item, ast.Load())], list(keywords.values())))
+    source = ast.unparse(call.func).rpartition(".")[0]  # with the parentheses that it needs
+    if "groupby" in methods:
+        return f"as in `pd.Series({{label: {value} for label, {item} in {source}}})`."
+    # `items` and `keys` give the values of a series, and the columns of a table.
+    inputs, labels = ("iterrows()", "index") if has_rows else ("items()", "keys()")
+    return (
+        f"as in `pd.Series([{value} for _, {item} in {source}.{inputs}], index={source}.{labels})`. "
+        "If the function returns a row, use pd.DataFrame in place of pd.Series."
+    )

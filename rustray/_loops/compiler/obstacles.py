@@ -1,0 +1,225 @@
+"""Explains why the kernel must run a call, and names the one edit that gives this call to the workers."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Collection, Iterator, Sized
+from types import ModuleType
+
+from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.uses import Action, find_uses
+from rustray._cells.kernel.replays import quoted
+from rustray._loops.advice import may_be_private, private_advice
+from rustray._loops.compiler.causes import Cause, first_cause
+from rustray._loops.compiler.effects import SAVES, Effects, is_output
+from rustray._loops.compiler.fission import Fission
+from rustray._loops.compiler.locate import Loop
+from rustray._loops.compiler.syntax import called_name, calls_in, head_of, names_in, root_of
+from rustray._loops.shared_parts import is_immutable
+
+_NOTHING_LEFT = "So nothing slow is left for the workers."
+
+
+def has_results(effects: Effects, collected: Collection[str]) -> bool:
+    """Return whether a body collects variables or saves files. Otherwise `--private` would leave nothing of it."""
+    called = effects.scope.called_names(*effects.scope.statements)
+    saves = any(SAVES.match(name) or name in ("write", "write_text", "imsave", "plot") for name in called)
+    return saves or bool(collected)
+
+
+class Obstacle:
+    """What keeps `work`, a part of an ordered statement, in the kernel. `results` include the variables of `-o`."""
+
+    def __init__(
+        self, work: ast.expr, effects: Effects, split: Fission, loop: Loop, results: Collection[str]
+    ) -> None:
+        self._work = work
+        self._effects = effects
+        self._scope = effects.scope
+        self._split = split
+        self._loop = loop
+        self._results = frozenset(results)
+        self._cause: Cause = first_cause(work, effects, split)
+
+    def explanation(self) -> str:
+        """Return the text of a refusal, which follows "line 3"."""
+        work = self._work
+        cause = self._cause
+        action = f"calls `{called_name(work)}`" if called_name(work) else "computes a value"
+        changes = f"the loop's changes of {quoted(sorted(cause.names))}"
+        if self._only_draws():
+            reason = "draws into the figure of the notebook"
+        elif cause.code is work:
+            reason = f"must wait for {changes} in line {self._first_change()}"
+        elif cause.names:
+            reason = f"must wait for line {cause.code.lineno}, because that line needs {changes}"
+        else:
+            reason = f"must wait for line {cause.code.lineno}, because that line runs in the notebook"
+        return f"{action}, which {reason}. {_NOTHING_LEFT} {self.advice()}"
+
+    def advice(self) -> str:
+        if self._only_draws():
+            return (
+                "For one figure in each iteration, end the body with plt.show(). For a common figure, let the "
+                "function return its data, and draw in the body."
+            )
+        if advice := self.other_inputs() or self._variable_for_item():
+            return advice
+        if any(isinstance(self._scope.outside.get(name), ModuleType) for name in self._cause.names):
+            return "Make this setting above the loop, or inside a function that each iteration calls."
+        if not self._ordered_arguments():
+            line = self._cause.code.lineno
+            move = f"If the call does not need line {line}, move it above that line, as in y = f(x)."
+            return f"{move} {self._private()}".strip()
+        return (
+            self._private()
+            or self._copy()
+            or "Steps that depend on each other cannot run in parallel. Put them inside a loop over your parameters."
+        )
+
+    def other_inputs(self) -> str:
+        """Return the advice if the cause only selects or creates the inputs of the work. Otherwise ""."""
+        return self._filtered_inputs() or self._keys_as_inputs()
+
+    def _ordered_arguments(self) -> set[str]:
+        return self._effects.used_by(self._work) & self._split.ordered
+
+    def _only_draws(self) -> bool:
+        draws = isinstance(self._work, ast.Call) and self._effects.drawing.draws(self._work)
+        return draws and not self._ordered_arguments()
+
+    def _first_change(self) -> int:
+        names = self._cause.names
+        parts = self._effects.changes(*self._scope.statements)
+        lines = [part.lineno for part in parts if root_of(part) in names]
+        lines += [
+            use.line for use in self._scope.uses.all if use.name in names and use.action is not Action.READ
+        ]
+        return min(lines, default=self._work.lineno)
+
+    def _filtered_inputs(self) -> str:
+        """For `if key in results: continue`."""
+        statement = self._cause.code
+        if not isinstance(statement, ast.If):
+            return ""
+        loop = self._loop.statement
+        has_continue = isinstance(statement.body[-1], ast.Continue)
+        has_work = statement.lineno <= self._work.lineno <= (statement.end_lineno or 0)
+        if not (has_continue or has_work):
+            return ""
+        for test in _membership_tests([statement.test], self._cause.names):
+            key, inputs = "key", "keys"
+            if ast.unparse(test.left) == ast.unparse(loop.target):
+                key, inputs = ast.unparse(loop.target), ast.unparse(loop.iter)
+            done = ast.unparse(test.comparators[0])
+            advice = (
+                f"Remove the test in line {test.lineno}, and loop over the missing inputs, without repeats, as in "
+                f"`for {key} in [{key} for {key} in dict.fromkeys({inputs}) if {key} not in {done}]:`."
+            )
+            first, *rest = self._scope.statements
+            if statement is not first or statement.orelse or (statement.body[:-1] if has_continue else rest):
+                advice += " Move the lines that the other inputs need too into a second loop below it."
+            return advice
+        return ""
+
+    def _keys_as_inputs(self) -> str:
+        """For `key, sub = jax.random.split(key)`. One split into many keys would give other numbers."""
+        names = self._cause.names
+        chain = [line for line in self._scope.statements if find_uses([line]).binds & names]
+        if not chain or not all(_splits(line, names) for line in chain):
+            return ""
+        read = self._effects.used_by(*(line for line in self._scope.statements if line not in chain))
+        keys = ", ".join(sorted(find_uses(chain).binds & read))
+        if not keys:
+            return ""
+        if "," in keys:
+            keys = f"({keys})"
+        loop = self._loop.statement
+        splits = "; ".join(map(ast.unparse, chain))
+        return (
+            f"Move the splits to an earlier cell, with `all_keys = []` and `{self._loop.line}: {splits}; "
+            f"all_keys.append({keys})`. Then use these keys as inputs: "
+            f"`for {ast.unparse(loop.target)}, {keys} in zip({ast.unparse(loop.iter)}, all_keys):`."
+        )
+
+    def _variable_for_item(self) -> str:
+        """For `a[i] = y` or `a.append(y)`, and then `f(a[i])`."""
+        code = self._cause.code
+        for item in ast.walk(head_of(code) if isinstance(code, ast.stmt) else code):
+            if not (isinstance(item, ast.Subscript) and root_of(item) in self._cause.names):
+                continue
+            for write in reversed(self._effects.writes):
+                if write.lineno < code.lineno and (repair := _storing_variable(write, item)):
+                    return (
+                        f"Keep the value of line {write.lineno} in a variable, as in `{repair}`. Then read `value` "
+                        f"instead of `{ast.unparse(item)}`.{self._conversion(item)}"
+                    )
+        return ""
+
+    def _conversion(self, item: ast.Subscript) -> str:
+        dtype = str(getattr(self._scope.outside.get(root_of(item)), "dtype", "object"))
+        if dtype in ("object", "float64"):
+            return ""
+        return f" Convert the value to {dtype}, as the array does."
+
+    def _copy(self) -> str:
+        for name in sorted(self._cause.names):
+            value = self._scope.outside.get(name)
+            is_empty = isinstance(value, Sized) and not hasattr(value, "shape") and len(value) == 0
+            if hasattr(value, "copy") and not (is_immutable(value) or is_empty):
+                return (
+                    f"If the call must not see these changes, let it read a copy, such as old = {name}.copy() above "
+                    "the loop. If it needs a value of its own iteration, keep that value in a variable."
+                )
+        return ""
+
+    def _private(self) -> str:
+        """Name all changed objects at once. Otherwise the next attempt would be refused for the second one."""
+        of_cause = set(filter(self._may_be_private, self._cause.names))
+        if not of_cause:
+            return ""
+        others = (self._results & self._split.seen) - find_uses(self._loop.below).names(Action.READ)
+        for names in of_cause.union(filter(self._may_be_private, others)), of_cause:
+            if has_results(self._effects, self._results - names):
+                return private_advice(sorted(names))
+        return ""
+
+    def _may_be_private(self, name: str) -> bool:
+        effects = self._effects
+        value = self._scope.notebook.get(name)
+        writes = [write.statement for write in effects.writes.values() if write.root.id == name]
+        has_parameters = type(value) is dict and bool(value) and all(map(is_immutable, value.values()))
+        # A dict of results looks the same after its first run. So it counts only if the work needs it.
+        if has_parameters and name in self._cause.names:
+            if not any(isinstance(write, ast.AugAssign) for write in writes):
+                writes = []
+        is_replaced_data = name in self._scope.assigned and hasattr(value, "__len__")
+        is_filled = bool(writes) and not any(map(effects.is_setting, writes))
+        has_finished_keys = any(_membership_tests(self._scope.statements, [name]))
+        collects = is_replaced_data or is_output(value) or is_filled or has_finished_keys
+        return may_be_private(value) and not collects
+
+
+def _membership_tests(nodes: Collection[ast.AST], names: Collection[str]) -> Iterator[ast.Compare]:
+    for node in top_level(nodes):
+        match node:
+            case ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=[container]):
+                if any(name.id in names for name in names_in(container)):
+                    yield node
+
+
+def _splits(statement: ast.stmt, names: Collection[str]) -> bool:
+    keys = [call.args[0] for call in calls_in(statement) if called_name(call) == "split" and call.args]
+    return isinstance(statement, ast.Assign) and any(root_of(key) in names for key in keys)
+
+
+def _storing_variable(write: ast.stmt, item: ast.Subscript) -> str:
+    """If a write stores this item, return the same write with a variable for its value. Otherwise ""."""
+    match write:
+        case ast.Assign([target]) if ast.unparse(target) == ast.unparse(item):
+            return f"value = ...; {ast.unparse(target)} = value"
+        case ast.Expr(ast.Call(ast.Attribute(receiver, "append"))):
+            may_be_last = isinstance(item.slice, ast.Name) or ast.unparse(item.slice) == "-1"
+            if may_be_last and ast.unparse(receiver) == ast.unparse(item.value):
+                return f"value = ...; {ast.unparse(receiver)}.append(value)"
+    return ""

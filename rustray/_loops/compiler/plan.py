@@ -1,0 +1,452 @@
+"""Chooses the ordered variables of a body, and refuses a loop that would not gain from workers. It runs nothing."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import re
+from collections.abc import Collection, Iterator, Mapping
+from types import ModuleType
+from typing import NamedTuple
+
+from rustray._base.errors import OptionError
+from rustray._cells.code.assigned_names import edited_paths, top_level
+from rustray._cells.code.carried_variables import assigned_variables, carried_uses
+from rustray._cells.code.cell_source import CellCode, read_statements
+from rustray._cells.code.uses import Action, find_uses
+from rustray._cells.kernel.reads import ReadSearch
+from rustray._cells.options import RemoteOptions
+from rustray._cells.worker_cell import VALUE_NAME
+from rustray._loops.advice import for_changed_inputs
+from rustray._loops.compiler.codegen import call, load
+from rustray._loops.compiler.effects import (
+    DATABASE_METHODS,
+    SAVES,
+    Effects,
+    Weight,
+    has_slow_name,
+    is_output,
+)
+from rustray._loops.compiler.fission import Fission, Records
+from rustray._loops.compiler.locate import BELOW_READS_PRIVATE, Loop, has_await
+from rustray._loops.compiler.notes import sets_seed
+from rustray._loops.compiler.obstacles import Obstacle, has_results
+from rustray._loops.compiler.scope import UNKNOWN
+from rustray._loops.compiler.syntax import (
+    COLLECTING_METHODS,
+    called_name,
+    calls_in,
+    is_mode,
+    refusal,
+    replaced,
+    root_of,
+    write_of,
+)
+from rustray._loops.shared_parts import Parts, is_immutable, parts_in
+from rustray._loops.worker.write_log import NEW_WRITES_NAME, WRITES_NAME, Body, LoopRules
+
+_OF_EXCEPTION = frozenset({"print_exc", "format_exc", "exc_info", "exception"})
+"""These calls read the exception that is being handled."""
+_NEW_ROW = re.compile(r"(\w+)\.loc\[(len\(\1(\.index)?\)|\1\.shape\[0\])(?! -)")
+_ASSIGN_BY_TEXT = frozenset({"exec", "globals", "locals", "vars"})
+
+
+class Plan(NamedTuple):
+    """A body, divided between the workers and the kernel.
+
+    Attributes
+    ----------
+    code
+        What the statements of the workers read and assign.
+    results
+        The variables that the code changes or draws into. Unlike `Body.collected`, they need not exist yet.
+    read, seen
+        The unchanged variables of the notebook that the workers read, and those that the ordered lines read.
+    own
+        The variables that an iteration of a plain loop has for itself.
+    growing
+        The variables for which a second replay differs from one, as it does for `append` and `+=`.
+    ordered_lines
+        The numbers of the lines that the card names.
+    changes_rows
+        Whether the replay may change the values of the iterations, so that it cannot begin again with them.
+    write_lines, has_database
+        The simple writes without their values, and whether ordered lines use a database. Resume needs both.
+    lines_in_try
+        The numbers of the lines whose errors a handler in the worker is meant to catch.
+    slow_advice
+        The advice for an ordered line that turns out to be slow, by its number.
+    """
+
+    body: Body
+    code: CellCode
+    records: Records
+    results: tuple[str, ...]
+    read: frozenset[str]
+    seen: frozenset[str]
+    own: frozenset[str]
+    growing: frozenset[str]
+    ordered_lines: tuple[int, ...] = ()
+    changes_rows: bool = False
+    write_lines: tuple[str, ...] = ()
+    has_database: bool = False
+    lines_in_try: frozenset[int] = frozenset()
+    slow_advice: Mapping[int, str] = {}
+
+
+class InputRules(NamedTuple):
+    """The variables of the `for` line that the body must not change, those with `LoopRules.originals`, and counters."""
+
+    read_only: Collection[str] = ()
+    originals: Collection[str] = ()
+    counters: Collection[str] = ()
+
+
+def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) -> Plan | None:
+    """Plan `--map 'x in xs'`, which collects only the variables that have nothing but simple writes.
+
+    Return None if there are none. Raises OptionError.
+    """
+    for write in effects.writes.values():
+        if _NEW_ROW.match(ast.unparse(write.statement)):
+            raise refusal(
+                write.root.lineno,
+                f"adds a row to `{write.root.id}`, but each worker would add it to its own copy. Use rows.append(row), "
+                "and pd.DataFrame(rows) afterwards. Or write a `for` loop below --map without an argument.",
+            )
+    writes = [write for write in effects.writes.values() if not effects.is_setting(write.statement)]
+    collected = {write.root.id for write in writes} - effects.reached(excluded)
+    while collected:
+        roots = [(write.root, ast.Constant(None)) for write in writes if write.root.id in collected]
+        read = effects.used_by(*replaced(effects.scope.statements, roots))
+        if collected.isdisjoint(read):
+            split = Fission(effects, collected, is_loop=False)
+            return _plan(effects, split, split.statements, collected, None, has_value=has_value)
+        # A variable that is not collected is sent, and so it may be the reader of another one.
+        collected -= read
+    return None
+
+
+def _plan(
+    effects: Effects,
+    split: Fission,
+    statements: list[ast.stmt],
+    results: set[str],
+    rules: LoopRules | None,
+    *,
+    has_value: bool,
+) -> Plan:
+    scope = effects.scope
+    start = ast.Assign([ast.Name(WRITES_NAME, ast.Store())], ast.Call(load(NEW_WRITES_NAME), [], []))
+    tree = ast.fix_missing_locations(ast.Module([start, *statements], []))
+    code = read_statements(tree.body, scope.targets)
+    records = split.records()
+    form = sorted(split.written.union(rules.returned if rules else ()))
+    form += [f"{expression} = {value}" for expression, value in scope.shapes.items()]
+    if records.signature:
+        form.append(records.signature)
+    collected = tuple(sorted(results & scope.notebook.keys()))
+    added_to = {
+        write.root.id for write in effects.writes.values() if not isinstance(write.statement, ast.Assign)
+    }
+    private = scope.private.difference(scope.targets)
+    return Plan(
+        Body(
+            tree,
+            tuple(records.lines),
+            collected,
+            has_value=has_value,
+            form=form,
+            loop=rules,
+            has_ordered_output=effects.may_show_output(*split.ordered_statements),
+        ),
+        code,
+        records,
+        results=tuple(sorted(results)),
+        read=frozenset(effects.reached([*code.reads, *scope.targets]) & {*scope.outside, *private}) - results,
+        seen=frozenset(split.seen & scope.outside.keys()) - results,
+        own=assigned_variables(code.uses).union(scope.targets) - private,
+        growing=frozenset((added_to | split.seen) & split.ordered & results) - effects.drawing.figures,
+        changes_rows=split.changes_rows,
+        write_lines=tuple(split.write_lines),
+        has_database=bool(DATABASE_METHODS & scope.called_names(*split.ordered_statements)),
+        lines_in_try=frozenset(_lines_in_try(tree)),
+    )
+
+
+def _lines_in_try(tree: ast.Module) -> Iterator[int]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Try) and node.handlers:
+            yield from range(node.lineno, node.handlers[0].lineno)
+
+
+class Planner:
+    """Plans a plain loop."""
+
+    def __init__(self, effects: Effects, loop: Loop, options: RemoteOptions, inputs: InputRules) -> None:
+        self._effects = effects
+        self._scope = effects.scope
+        self._loop = loop
+        self._options = options
+        self._inputs = inputs
+        scope = self._scope
+        self._temporaries = scope.assigned - scope.imported - scope.private
+        carried = {use.name for use in carried_uses(scope.uses, self._temporaries)}
+        used = effects.used_by(*scope.statements) - scope.private
+        outputs = {name for name in used if is_output(scope.values.get(name))}
+        self._results = {*effects.changed, *carried, *outputs}
+
+    def plan(self) -> Plan:
+        """Raises OptionError."""
+        scope = self._scope
+        self._check_names()
+        self._check_inputs()
+        split = self._split()
+        self._check_split(split)
+        statements: list[ast.stmt] = [ast.Expr(load(name)) for name in sorted(scope.private)]
+        statements += [ast.Expr(call("watch_input", name, load(name))) for name in self._inputs.read_only]
+        if _ASSIGN_BY_TEXT & scope.called_names(*scope.statements):
+            statements.append(ast.Expr(call("watch_globals")))
+        statements += split.statements
+        if modes := list(filter(is_mode, self._loop.contexts)):
+            statements = [ast.copy_location(ast.With(modes, statements), self._loop.statement)]
+        rules = LoopRules(
+            returned=tuple(sorted(self._returned() - split.ordered)),
+            has_own_figures=self._effects.drawing.opens_figures and not split.draws,
+            sets_seed=sets_seed(scope.statements, scope.helpers(*scope.statements)),
+            has_seed_option="seed" in self._options.given,
+            ordered=tuple(sorted(split.ordered)),
+            signature=split.records().signature,
+            private=tuple(sorted(scope.private)),
+            originals=tuple(self._inputs.originals),
+            has_results=self._has_results(),
+        )
+        results = self._results.difference(scope.targets)
+        lines: set[int] = set()
+        for statement in split.ordered_statements:
+            match statement:
+                case ast.Expr(ast.Call() as drawn) if self._effects.drawing.is_of_matplotlib(drawn):
+                    results |= {root_of(drawn.func)} - scope.own
+                case _:
+                    lines.update(range(statement.lineno, (statement.end_lineno or 0) + 1))
+        plan = _plan(self._effects, split, statements, results, rules, has_value=False)
+        return plan._replace(
+            growing=plan.growing.union(self._inputs.counters),
+            ordered_lines=tuple(sorted(lines)),
+            slow_advice=self._slow_advice(split),
+        )
+
+    def _split(self) -> Fission:
+        """Divide the body. A variable that only some paths assign may come from an earlier iteration, or not.
+
+        A start value suggests that it does: above the loop, or in only one branch of an `if`. Other paths that lack it
+        are rarely taken, such as an inner loop without rounds. If ordering it has a cost, it stays in the workers.
+        An iteration that reads it too early then fails with NameError.
+        """
+        split = Fission(self._effects, self._results, is_loop=True, counters=self._inputs.counters)
+        unsure = (
+            self._effects.reached(use.name for use in self._scope.uses.inputs) - self._scope.uses.always_binds
+        )
+        unsure |= {use.name for use in self._scope.uses.inputs}
+        started = set(find_uses(self._loop.above).binds)
+        for statement in self._scope.statements:
+            if isinstance(statement, ast.If):
+                started |= self._started_by(statement)
+        for name in sorted(unsure & self._temporaries & started):
+            if name not in split.ordered:
+                wider = Fission(
+                    self._effects, {*self._results, name}, is_loop=True, counters=self._inputs.counters
+                )
+                if name in self._options.wanted or self._has_cost(wider, split):
+                    continue
+                split = wider
+            self._results.add(name)
+        return split
+
+    def _started_by(self, statement: ast.If) -> set[str]:
+        """Return the variables that only one branch assigns, and that an iteration with the other branch may use."""
+        if self._effects.used_by(statement.test).isdisjoint(self._scope.own | self._results):
+            return set()  # all iterations take the same branch
+        outside = [line for line in self._scope.statements if line is not statement]
+        names: set[str] = set()
+        for branch, other in (statement.body, statement.orelse), (statement.orelse, statement.body):
+            ends_iteration = bool(other) and isinstance(other[-1], ast.Continue | ast.Raise)
+            used = self._effects.used_by(*other, *([] if ends_iteration else outside))
+            names |= (find_uses(branch).binds - find_uses(other).binds) & used
+        return names
+
+    def _has_cost(self, wider: Fission, split: Fission) -> bool:
+        """Return whether further ordered lines would take a slow call from the workers, or refuse the loop."""
+        if _weight(self._effects, wider) > _weight(self._effects, split):
+            return True
+        try:
+            self._check_split(wider)
+        except OptionError:
+            return True
+        return False
+
+    def _returned(self) -> set[str]:
+        """Return the variables of the iterations that the cell needs after the loop."""
+        scope = self._scope
+        below = ReadSearch(scope.space, {})
+        for statement in self._loop.below:
+            below.add_statements([statement])
+            for name in sorted(scope.private & below.names):
+                raise refusal(statement.lineno, BELOW_READS_PRIVATE.format(name))
+        below.add_definitions()
+        needed = below.names | find_uses(self._loop.below).names(Action.DELETE)
+        if any(map(self._stores_function, self._effects.writes)):
+            needed |= scope.captured  # a saved row has no leftovers, but its function must work
+        changed = scope.uses.binds | {path[0] for path in edited_paths(top_level(scope.statements))}
+        return ((needed & changed & scope.own) - scope.private).union(self._inputs.counters)
+
+    def _stores_function(self, node: ast.AST) -> bool:
+        """Return whether a write, or a part of it, keeps a function that the body has defined."""
+        match node:
+            case ast.Lambda():
+                return True
+            case ast.Name(name):
+                return name in self._scope.unsendable
+            case ast.Call() if called_name(node) not in (*COLLECTING_METHODS, "dict", "partial", "vectorize"):
+                return False
+        return any(map(self._stores_function, ast.iter_child_nodes(node)))
+
+    # -- advice ----------------------------------------------------------------------------------------
+
+    def _has_results(self) -> bool:
+        return has_results(self._effects, self._results.union(self._options.wanted))
+
+    def _obstacle(self, work: ast.expr, split: Fission) -> Obstacle:
+        return Obstacle(work, self._effects, split, self._loop, self._results.union(self._options.wanted))
+
+    def _slow_advice(self, split: Fission) -> dict[int, str]:
+        calls = sorted(
+            filter(self._effects.weight, calls_in(*split.ordered_statements)), key=self._effects.weight
+        )
+        slowest = {node.lineno: self._scope.original(node) for node in calls}
+        return {line: self._obstacle(node, split).advice() for line, node in slowest.items()}
+
+    # -- refusals --------------------------------------------------------------------------------------
+
+    def _check_names(self) -> None:
+        scope = self._scope
+        for name in sorted(scope.private.difference(scope.targets)):
+            if name not in scope.notebook:
+                raise OptionError(f"%%remote --private {name}: the notebook has no variable `{name}`.")
+            value = scope.notebook[name]
+            if isinstance(value, ModuleType) or (is_immutable(value) and not parts_in([value])):
+                raise OptionError(
+                    f"%%remote --private {name}: a worker cannot change its own copy of a value of type "
+                    f"{type(value).__name__}. Remove `{name}` from the option."
+                )
+        for write in filter(None, map(write_of, top_level(scope.statements))):
+            name = write.root.id
+            if not (name in scope.own or name in scope.outside or hasattr(builtins, name)):
+                raise refusal(
+                    write.root.lineno,
+                    f"writes into `{name}`, which does not exist. Create it above the loop.",
+                )
+
+    def _check_inputs(self) -> None:
+        # An input that the body assigns again may have become a copy. The worker still compares the original.
+        read_only = set(self._inputs.read_only) - self._scope.assigned
+        changed: dict[str, ast.expr] = {}
+        for part in self._effects.changes(*self._scope.statements):
+            name = root_of(part)
+            if (
+                name in read_only
+                and not isinstance(part, ast.Name)
+                and self._scope.values[name] is not UNKNOWN
+            ):
+                changed.setdefault(name, part)
+        for name, part in changed.items():
+            raise refusal(
+                part.lineno,
+                f"changes the input `{name}` with `{ast.unparse(part)}`, but the workers have only copies of the "
+                f"inputs. {for_changed_inputs(list(changed), has_results=self._has_results())}",
+            )
+
+    def _check_split(self, split: Fission) -> None:
+        self._check_gain(split)
+        self._check_ordered(split)
+        self._check_timing(split)
+
+    def _work(self, statements: list[ast.stmt], slowest: Weight) -> list[ast.expr]:
+        """Return the calls of this weight. If all calls are quick, the work of a body is its arithmetic."""
+        if slowest:
+            return [node for node in calls_in(*statements) if self._effects.weight(node) == slowest]
+        in_keys = set(
+            top_level(node.slice for node in top_level(statements) if isinstance(node, ast.Subscript))
+        )
+        return [node for node in top_level(statements) if isinstance(node, ast.BinOp) and node not in in_keys]
+
+    def _check_gain(self, split: Fission) -> None:
+        slowest = max([Weight.QUICK, *map(self._effects.weight, calls_in(*self._scope.statements))])
+        work = self._work(self._scope.statements, slowest)
+        in_kernel = self._work(split.ordered_statements, slowest)
+        if not in_kernel or len(in_kernel) < len(work):
+            return
+        # A single `total = total + x` only collects, as `total += x` does.
+        uses_iteration = self._effects.used_by(work[0]) & (self._scope.own - split.ordered)
+        if not slowest and len(work) == 1 and uses_iteration:
+            return
+        first = in_kernel[0]
+        obstacle = self._obstacle(
+            self._scope.original(first) if isinstance(first, ast.Call) else first, split
+        )
+        # A function of the user may only collect what a library has computed in the workers. `slow_lines` measures it.
+        total = sum(map(self._effects.weight, calls_in(*self._scope.statements)))
+        workers_have_call = total > _weight(self._effects, split)
+        may_only_collect = not (any(map(has_slow_name, calls_in(*in_kernel))) or obstacle.other_inputs())
+        if not (workers_have_call and may_only_collect):
+            raise refusal(first.lineno, obstacle.explanation())
+
+    def _check_timing(self, split: Fission) -> None:
+        """A worker that measures the time around an ordered call would measure nothing."""
+        clocks = [node.lineno for node in calls_in(*self._scope.statements) if self._effects.is_clock(node)]
+        for node in calls_in(*split.ordered_statements):
+            is_timed = bool(clocks) and min(clocks) < node.lineno < max(clocks)
+            if is_timed and self._effects.weight(node) and not SAVES.match(called_name(node)):
+                if called_name(node) not in ("open", "write"):
+                    raise refusal(
+                        node.lineno,
+                        f"calls `{called_name(node)}` in the notebook, so the time that the iteration "
+                        "measures would not include it. Move this line below the measurement, or let it use only "
+                        "variables of its iteration.",
+                    )
+
+    def _check_ordered(self, split: Fission) -> None:
+        scope = self._scope
+        private = Parts(parts_in(scope.values.get(name) for name in scope.private))
+        for statement in split.ordered_statements:
+            used = self._effects.used_by(statement)
+            problem = ""
+            if any(map(self._effects.reads_clock, calls_in(statement))):
+                problem = "it cannot measure a time. Assign the time to a variable above the ordered lines."
+            elif _needs_exception(statement):
+                problem = (
+                    "it has no traceback. Begin the handler with text = traceback.format_exc(), and use that."
+                )
+            elif has_await([statement]):
+                problem = "it cannot use `await`. Assign the awaited value to a variable in a line above it."
+            elif used & split.ordered & {*self._options.wanted, VALUE_NAME}:
+                problem = "-o cannot collect its values. Append them to a list instead."
+            elif names := used & split.ordered & scope.private:
+                problem = (
+                    f"it cannot change `{min(names)}` in the workers. Move it above the other ordered lines."
+                )
+            elif names := {name for name in used if private.are_in([scope.outside.get(name)])}:
+                problem = f"`{min(names)}` would not have the changes of the workers. Add it to --private."
+            if problem:
+                raise refusal(statement.lineno, f"runs in the notebook, so {problem}")
+
+
+def _needs_exception(statement: ast.stmt) -> bool:
+    """Return whether an ordered line reads the exception of a handler that stays in the worker."""
+    has_handler = any(isinstance(node, ast.ExceptHandler) for node in ast.walk(statement))
+    return not has_handler and not _OF_EXCEPTION.isdisjoint(map(called_name, calls_in(statement)))
+
+
+def _weight(effects: Effects, split: Fission) -> int:
+    """Return a measure of the work that a division leaves to the kernel."""
+    return sum(map(effects.weight, calls_in(*split.ordered_statements)))

@@ -1,0 +1,246 @@
+"""The forms of statements that matter for a loop, above all its simple writes. Nothing here looks at a value."""
+
+from __future__ import annotations
+
+import ast
+import copy
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple
+
+from rustray._base.errors import OptionError
+from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.uses import magic_statements
+
+REFUSAL_PREFIX = "%%remote --map: "
+COLLECTING_METHODS = frozenset({"append", "extend", "add", "update"})
+UNPACKING_METHODS = frozenset({"extend", "update"})
+"""These store the items of their argument, and not the argument itself."""
+KEYED_METHODS = frozenset(
+    {"add", "update", "setdefault", "get", "pop", "remove", "discard", "index", "count", "union"}
+)
+"""The first argument of these methods is a key, or has keys."""
+INDEXERS = frozenset({"loc", "iloc", "at", "iat"})
+_MODES = frozenset(
+    {
+        *("no_grad", "enable_grad", "set_grad_enabled", "inference_mode", "autocast", "device"),
+        *("errstate", "printoptions", "option_context", "config_context", "set_options", "rc_context"),
+        *("catch_warnings", "localcontext", "workdps", "workprec", "threadpool_limits", "axes_style"),
+    }
+)
+
+
+def refusal(line: int, reason: str) -> OptionError:
+    return OptionError(f"{REFUSAL_PREFIX}line {line} {reason}")
+
+
+def jumps(nodes: Iterable[ast.AST]) -> Iterator[ast.stmt]:
+    """Yield each `break` and `continue` that leaves these nodes."""
+    for node in nodes:
+        if isinstance(node, ast.Break | ast.Continue):
+            yield node
+        elif isinstance(node, ast.For | ast.AsyncFor | ast.While):
+            yield from jumps(node.orelse)
+        elif not isinstance(node, ast.expr):
+            yield from jumps(ast.iter_child_nodes(node))
+
+
+def blocks_of(statement: ast.stmt) -> list[list[ast.stmt]]:
+    """Return the indented blocks of a statement. A definition has none."""
+    blocks = []
+    match statement:
+        case ast.If() | ast.For() | ast.AsyncFor() | ast.While():
+            blocks = [statement.body, statement.orelse]
+        case ast.With() | ast.AsyncWith():
+            blocks = [statement.body]
+        case ast.Try() | ast.TryStar():
+            handlers = [handler.body for handler in statement.handlers]
+            blocks = [statement.body, *handlers, statement.orelse, statement.finalbody]
+        case ast.Match():
+            blocks = [case.body for case in statement.cases]
+    return [block for block in blocks if block]
+
+
+def replaced(node: Any, replacements: Iterable[tuple[object, object]]) -> Any:
+    """Return a copy of a node or a block, in which each old part of these pairs has become the new one."""
+    return copy.deepcopy(node, {id(old): new for old, new in replacements})
+
+
+def head_of(statement: ast.stmt) -> ast.stmt:
+    """Return the statement with empty blocks."""
+    if blocks := blocks_of(statement):
+        statement = replaced(statement, [(block, [ast.Pass()]) for block in blocks])
+    return statement
+
+
+def calls_in(*nodes: ast.AST) -> list[ast.Call]:
+    """Return the calls in these nodes, also those in a magic such as `%time`."""
+    calls = [part for node in nodes for part in ast.walk(node) if isinstance(part, ast.Call)]
+    return calls + [inner for call in calls for inner in calls_in(*magic_statements(call))]
+
+
+def whole_lines(*nodes: ast.AST) -> list[ast.Call]:
+    """Return the calls whose values are not used."""
+    values = []
+    for node in top_level(nodes):
+        match node:
+            case ast.Expr(value=ast.Tuple(elts=parts)):
+                values += parts
+            case ast.Expr(value=value):
+                values.append(value)
+    return [value for value in values if isinstance(value, ast.Call)]
+
+
+def called_name(node: ast.AST) -> str:
+    """Return "fit" for `fit(x)` and for `model.fit(x)`, and "" for anything but such a call."""
+    match node:
+        case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)):
+            return name
+    return ""
+
+
+def is_mode(item: ast.withitem) -> bool:
+    """Return whether a context only switches a library to another mode, so that another process can enter it too."""
+    is_style = "style.context(" in ast.unparse(item)
+    return item.optional_vars is None and (called_name(item.context_expr) in _MODES or is_style)
+
+
+def key_expressions(*nodes: ast.AST) -> Iterator[ast.expr]:
+    """Yield the expressions whose objects this code may compare with other objects, as a dict does with its keys."""
+    for node in top_level(nodes):
+        match node:
+            case ast.Subscript(slice=key) | ast.AugAssign(target=ast.Name(), value=key):
+                yield from _items(key)
+            case ast.AugAssign(op=ast.BitOr(), value=key) | ast.BinOp(op=ast.BitOr(), right=key):
+                yield key
+            case ast.Call(args=[key, *_]) if called_name(node) in KEYED_METHODS:
+                yield from _items(key)
+            case ast.Compare(ops=[ast.In() | ast.NotIn() | ast.Is() | ast.IsNot() | ast.Eq() | ast.NotEq()]):
+                if not isinstance(node.comparators[0], ast.Constant):
+                    yield from (*_items(node.left), *node.comparators)
+
+
+def _items(node: ast.expr) -> list[ast.expr]:
+    return [node, *node.elts] if isinstance(node, ast.Tuple) else [node]
+
+
+def names_in(*nodes: ast.AST) -> list[ast.Name]:
+    """Return the variables in these nodes, in the order of their lines."""
+    names = [part for node in nodes for part in ast.walk(node) if isinstance(part, ast.Name)]
+    return sorted(names, key=lambda name: name.lineno)
+
+
+def chain_of(node: ast.expr) -> list[ast.expr]:
+    """Return `v`, `v.loc` and `v.loc[k]` for the last of these, or [] if it does not begin with a variable."""
+    if isinstance(node, ast.Name):
+        return [node]
+    if isinstance(node, ast.Attribute | ast.Subscript) and (inner := chain_of(node.value)):
+        return [*inner, node]
+    return []
+
+
+def root_of(node: ast.expr) -> str:
+    """Return "v" for `v.loc[k]`, or "" if the expression is not such a chain."""
+    chain = chain_of(node)
+    return getattr(chain[0], "id", "") if chain else ""
+
+
+class Write(NamedTuple):
+    """A statement that only writes into the variable `root`.
+
+    The `keys` lead to the changed object. `d[k] = y` has none, and `d[k].append(y)` has `k`.
+    """
+
+    statement: ast.stmt
+    root: ast.Name
+    keys: list[ast.expr]
+
+
+class _Item(NamedTuple):
+    root: ast.Name
+    keys: list[ast.expr]
+
+
+def _item(node: ast.expr) -> _Item | None:
+    """Read `v`, or one of its items, such as `v[a][b]`, `v.loc[a]` or `v.setdefault(a, [])`."""
+    match node:
+        case ast.Name():
+            return _Item(node, [])
+        case ast.Subscript(value=ast.Attribute(value=container, attr=indexer), slice=key) if (
+            indexer in INDEXERS
+        ):
+            pass
+        case ast.Subscript(value=container, slice=key):
+            pass
+        case ast.Call(func=ast.Attribute(value=container, attr="setdefault"), args=[key, *_]):
+            pass
+        case _:
+            return None
+    outer = _item(container)
+    return outer and _Item(outer.root, [*outer.keys, key])
+
+
+def write_of(node: ast.AST) -> Write | None:
+    """Return the write if a statement has the form of a simple one."""
+    match node:
+        case ast.AugAssign(target=target) if item := _item(target):
+            return Write(node, item.root, item.keys)
+        case ast.Assign(targets=[target]) if (item := _item(target)) and item.keys:
+            return Write(node, item.root, item.keys[:-1])
+        case ast.Expr(value=ast.Call(func=ast.Attribute(value=receiver, attr=method))):
+            if method in COLLECTING_METHODS and (item := _item(receiver)):
+                return Write(node, item.root, item.keys)
+    return None
+
+
+def values_of(write: ast.stmt) -> list[ast.expr]:
+    """Return what a simple write stores or adds, without its keys."""
+    assert isinstance(write, ast.Assign | ast.AugAssign | ast.Expr)
+    if isinstance(write, ast.Expr) and isinstance(write.value, ast.Call):
+        return [*write.value.args, *(keyword.value for keyword in write.value.keywords)]
+    return [write.value]
+
+
+def without_values(write: ast.stmt) -> str:
+    """Return "grid[i, j] += ..." for `grid[i, j] += f(x)`."""
+    return ast.unparse(replaced(write, [(value, ast.Constant(...)) for value in values_of(write)]))
+
+
+def with_single_targets(statements: list[ast.stmt]) -> list[ast.stmt]:
+    """Return a copy in which `a[i], b[i] = f(x)` is an assignment to temporaries, and then one to each target."""
+    tree = _TargetSplitter().visit(copy.deepcopy(ast.Module(statements, [])))
+    body: list[ast.stmt] = ast.fix_missing_locations(tree).body
+    return body
+
+
+class _TargetSplitter(ast.NodeTransformer):
+    def __init__(self) -> None:
+        self._later: list[ast.stmt] = []
+        self._count = 0
+
+    def visit_Assign(self, node: ast.Assign) -> list[ast.stmt]:
+        parts = [part for target in node.targets for part in ast.walk(target)]
+        has_item = any(isinstance(part, ast.Subscript) and isinstance(part.ctx, ast.Store) for part in parts)
+        is_single = len(node.targets) == 1 and not isinstance(node.targets[0], ast.Tuple | ast.List)
+        if is_single or not has_item:
+            return [node]
+        self._later = []
+        node.targets = [self._temporaries(target) for target in node.targets]
+        return [node, *self._later]
+
+    def visit_Delete(self, node: ast.Delete) -> list[ast.stmt]:
+        return [ast.copy_location(ast.Delete([target]), node) for target in node.targets]
+
+    def _temporaries(self, target: ast.expr) -> ast.expr:
+        if isinstance(target, ast.Tuple | ast.List):
+            return ast.Tuple([self._temporaries(part) for part in target.elts], ast.Store())
+        if isinstance(target, ast.Starred):
+            return ast.Starred(self._temporaries(target.value), ast.Store())
+        name = f"__cell_part_{self._count}__"
+        self._count += 1
+        self._later.append(ast.copy_location(ast.Assign([target], ast.Name(name, ast.Load())), target))
+        return ast.Name(name, ast.Store())
+
+    def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
+        return node
+
+    visit_AsyncFunctionDef = visit_ClassDef = visit_FunctionDef

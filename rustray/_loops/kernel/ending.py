@@ -1,0 +1,151 @@
+"""Ends the writes of a run: replays the rest, or leaves it for `%rustray get`. Both record what resume must know."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Iterator
+from typing import Any
+
+from rustray._base.errors import OptionError, RustRayError
+from rustray._base.text import counted
+from rustray._cells.kernel.replays import is_complete, quoted
+from rustray._cells.kernel.waiting import waiting_table
+from rustray._cells.map_owner import saved_runs_of
+from rustray._loops.compiler.effects import DATABASE_METHODS
+from rustray._loops.kernel.early_writes import EarlyWrites
+from rustray._loops.kernel.ordered import LateRefusal
+from rustray._loops.kernel.replay import Replay, rows_of
+from rustray._loops.kernel.second_run import file_of, is_result, unwritten_with_files
+from rustray._maps.records import Refusal, Status
+from rustray._maps.state import MapState
+from rustray._runtime.client.session import current_or_none
+from rustray._storage.durable.runs import save_written
+
+UNWRITTEN = (
+    "For {}, the files are written, but not the results. If the next run skips the inputs whose files exist, these "
+    "results are lost. Loop over all inputs, with --resume."
+)
+
+
+def raise_refusal(state: MapState) -> None:
+    """Raise OptionError if a worker has found that a loop cannot run in parallel."""
+    if state.report.status is Status.REFUSED:
+        reasons = [note for note in state.report.notes if isinstance(note, Refusal)] or state.report.notes
+        unchanged = "" if state.written else "\nNothing is written to the notebook."
+        raise OptionError(f"%%remote --map: {' '.join(reasons[:1])}{unchanged}")
+
+
+def write_last_values(state: MapState, early: EarlyWrites | None, space: dict[str, Any]) -> None:
+    """The job of a cell in the foreground has ended. Raises the errors of its writes, and OptionError."""
+    if state.report.status is Status.REFUSED:
+        return
+    while early and early.step():
+        pass
+    if state in waiting_table(space).replays.waiting() and is_complete(state):
+        _replay_rest(state, space, state.layout.name)
+
+
+@contextlib.contextmanager
+def ending_cell(state: MapState, replay: Replay, space: dict[str, Any]) -> Iterator[None]:
+    """The block runs the job. Afterwards, the missing writes wait for `%rustray get`. Raises LateRefusal."""
+    try:
+        yield
+    except BaseException as error:
+        if warning := _postpone(state, replay, space, is_refused=isinstance(error, OptionError)):
+            error.add_note(warning)
+        raise
+    else:
+        if warning := _postpone(state, replay, space, is_refused=state.report.status is Status.REFUSED):
+            state.set_resume_hint(state.resume_hint._replace(advice=[*state.resume_hint.advice, warning]))
+    finally:
+        if not (replay.is_in_background or state.is_success or state.report.status is Status.LEFT):
+            _save_record(state, replay, space)
+
+
+def _postpone(state: MapState, replay: Replay, space: dict[str, Any], *, is_refused: bool) -> str:
+    """Return the warning about unwritten results, or ""."""
+    replays = waiting_table(space).replays
+    name = state.layout.name
+    if state not in replays.waiting():
+        return ""
+    if is_refused and replay.written:
+        replays.close(state, name, f"The loop {name} was refused, so its results may be wrong.")
+        return ""
+    if replay.written or replay.has_failed:
+        _note_partly_written(replay, space)
+    replay.postpone(rows_of(state, name, ()), space)
+    has_results = any(is_result(space.get(variable)) for variable in state.layout.collected or ())
+    if has_results and not (is_refused or replay.is_in_background):
+        replay.unwritten = unwritten_with_files(state)
+    return UNWRITTEN.format(counted(len(replay.unwritten), "finished iteration")) if replay.unwritten else ""
+
+
+def replay_run(state: MapState, space: dict[str, Any], name: str) -> None:
+    """Replay a run for `%rustray get`, once. Raises the errors of its writes, and OptionError."""
+    raise_refusal(state)
+    if state.report.written > state.written:  # an earlier kernel has written early
+        raise OptionError(str(state.problem))
+    replay = _replay_of(state, space)
+    try:
+        _replay_rest(state, space, name)
+    finally:
+        if replay.written or replay.has_failed:
+            _save_record(state, replay, space)
+
+
+def _replay_of(state: MapState, space: dict[str, Any]) -> Replay:
+    replay = waiting_table(space).replays.of(state, Replay())
+    assert isinstance(replay, Replay)
+    return replay
+
+
+def _replay_rest(state: MapState, space: dict[str, Any], name: str) -> None:
+    replays = waiting_table(space).replays
+    replay = _replay_of(state, space)
+    try:
+        with replay.measuring(state.elapsed_s):
+            replay.run(rows_of(state, name, range(state.written, len(state.values))), space)
+    except BaseException as error:
+        if replay.damaged:
+            _note_partly_written(replay, space)
+        if isinstance(error, LateRefusal):
+            # The cell of a plain loop removes these variables instead.
+            if replay.damaged and (state.has_ended or not state.layout.loop):
+                error.args = (f"{error} Do not use the present values of {quoted(replay.damaged)}.",)
+            replays.close(state, name, str(error))
+        raise
+    replay.unwritten = []
+    replay.assigned.clear()
+    if state.is_success:
+        replays.note_partly_written(replay.identity, ())
+    else:
+        _note_partly_written(replay, space)
+    replays.close(state, name, f"The loop {name} has written its results already.")
+    state.confirm_writes()
+    if replay.file_note:
+        state.note(replay.file_note)
+    if state.layout.loop and state.result_bytes:  # `rustray_cells` and the variables of `-o` keep the state
+        state.drop_writes(range(state.written, len(state.values)))
+
+
+def _note_partly_written(replay: Replay, space: dict[str, Any]) -> None:
+    """Let resume demand new variables. That would not help a file or a database, which `Written` covers."""
+    if replay.plan is None:
+        return
+    counters = replay.inputs.rules.counters if replay.inputs else ()
+    names = []
+    for name in replay.growing.intersection([*replay.plan.body.collected, *counters]) - replay.assigned:
+        value = space.get(name)
+        is_database = replay.plan.has_database and not DATABASE_METHODS.isdisjoint(dir(type(value)))
+        if is_result(value) and not is_database and file_of(value) is None:
+            names.append(name)
+    waiting_table(space).replays.note_partly_written(replay.identity, names)
+
+
+def _save_record(state: MapState, replay: Replay, space: dict[str, Any]) -> None:
+    session = current_or_none()
+    if session is not None and state.done and not session.link.lost_node:
+        # This error must not hide that of the loop. The job reports a store that cannot be written.
+        with contextlib.suppress(OSError, RustRayError):
+            saved_runs_of(session)(functools.partial(save_written, state.run_id, replay.record(space)))

@@ -1,0 +1,364 @@
+"""The one way into a loop: runs its cell from the first line to the last. The caller only runs the iterations."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import dataclasses
+import functools
+import itertools
+import sys
+import traceback
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from rustray._base.errors import OptionError, ResumeError
+from rustray._cells.cell_input import CellInput
+from rustray._cells.code.cell_source import CellCode, read_statements
+from rustray._cells.code.library_settings import notebook_settings
+from rustray._cells.code.scripts import with_script_variables
+from rustray._cells.code.uses import find_uses
+from rustray._cells.kernel.arrival import fetch_needed
+from rustray._cells.kernel.cell_inputs import fetch_for_kernel, for_map, remind
+from rustray._cells.kernel.reads import ReadSearch
+from rustray._cells.kernel.replays import quoted
+from rustray._cells.kernel.waiting import waiting_table
+from rustray._cells.kernel.wanted import names_for_last_line, runs_unseen_code
+from rustray._cells.options import MapClause, RemoteOptions
+from rustray._cells.worker_cell import VALUE_NAME
+from rustray._loops.compiler.choice import choose_loop
+from rustray._loops.compiler.comprehensions import collecting
+from rustray._loops.compiler.effects import Effects
+from rustray._loops.compiler.induction import find_induction_variables, with_counters
+from rustray._loops.compiler.locate import Loop, find_candidates
+from rustray._loops.compiler.notes import note_differences
+from rustray._loops.compiler.pauses import note_late_pauses
+from rustray._loops.compiler.plan import InputRules, Plan, Planner, plan_map
+from rustray._loops.compiler.scope import Scope, Variables, names_used_by
+from rustray._loops.compiler.syntax import key_expressions, names_in, write_of
+from rustray._loops.kernel.early_writes import needed_change
+from rustray._loops.kernel.inputs import LoopInputs
+from rustray._loops.kernel.lastprivate import (
+    leave_variables,
+    leftover_names,
+    receive_leftovers,
+    remove_after_failure,
+    remove_after_refusal,
+)
+from rustray._loops.kernel.replay import Replay
+from rustray._loops.kernel.seeds import NotebookSeeds
+from rustray._loops.kernel.surroundings import run_around
+from rustray._loops.kernel.unaliased import new_variables
+from rustray._loops.worker.aliases import compares_by_identity
+from rustray._loops.worker.lastprivate import LastPrivate
+from rustray._maps.driver.inputs import Inputs
+from rustray._maps.random_numbers import RepeatedElement
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+NOT_ON_SERVER = (
+    "Its `for` line and the lines above it have run on this computer, and not on the server. To list files of the "
+    "server, use a cell with %%remote."
+)
+
+
+class Elements(NamedTuple):
+    """The elements of a cell with `--map`, as the map needs them.
+
+    Attributes
+    ----------
+    code, input
+        What the workers run, and their complete record.
+    clauses
+        The variables for each input.
+    inputs
+        Returns the inputs. The map calls it right before its snapshot.
+    replay
+        None if the kernel writes nothing.
+    line, notes
+        For the card: the `for` line of a plain loop, and further sentences.
+    seeds
+        Only a plain loop has them, unless it has `--seed` or repeats one iteration.
+    """
+
+    code: CellCode
+    input: CellInput
+    clauses: Sequence[MapClause]
+    inputs: Callable[[], Inputs]
+    replay: Replay | None
+    line: str = ""
+    notes: Sequence[str] = ()
+    seeds: NotebookSeeds | None = None
+
+
+@dataclasses.dataclass
+class LoopCell:
+    """A cell with `--map` without an argument.
+
+    Attributes
+    ----------
+    name
+        The name of its run.
+    file, local_file
+        The name of the cell in the tracebacks of workers, and in those of the kernel.
+    run_map
+        Runs the elements, and then their replay. Returns the variables of the last iteration, if it has them.
+    """
+
+    shell: InteractiveShell
+    code: CellCode
+    options: RemoteOptions
+    name: str
+    file: str
+    local_file: str
+    run_map: Callable[[Elements], LastPrivate | None]
+    is_on_server: bool = False
+    _has_reached_loop: bool = False
+
+    def run(self) -> object:
+        """Run the cell, and return the value of its last line. Raises OptionError if the loop is refused."""
+        statements = self.code.tree.body
+        loop, note = choose_loop(statements, self.options, _variables(self.shell))
+        if note:
+            _report(note)
+        value = run_around(
+            self.shell, statements, loop, self.local_file, functools.partial(self._evaluate, loop)
+        )
+        notebook_settings(self.shell).add_local(loop.below)
+        if not self._has_reached_loop and len(find_candidates(statements)) > 1:
+            _report(
+                f"The cell has skipped its loop in line {loop.statement.lineno}, so nothing ran in parallel."
+            )
+        return value
+
+    def repeat(self, element: RepeatedElement) -> None:
+        """Run one iteration again for a debugger."""
+        loop = choose_loop(self.code.tree.body, self.options, _variables(self.shell)).loop
+        with self._collecting(loop):
+            self._repeat(loop, element)
+
+    def _collecting(self, loop: Loop) -> contextlib.AbstractContextManager[object]:
+        if loop.comprehension is None:
+            return contextlib.nullcontext()
+        return collecting(loop.comprehension, self.shell.user_ns)
+
+    def _evaluate(self, loop: Loop) -> object:
+        """Run the loop. Return the value of a comprehension, or None."""
+        with self._collecting(loop) as value:
+            self._run_loop(loop)
+        return value
+
+    def _repeat(self, loop: Loop, element: RepeatedElement) -> None:
+        counters = find_induction_variables(
+            self._effects(loop, loop.statement.body, loop.clause), loop.statement.iter
+        )
+        clause = with_counters(loop.clause, counters)
+        rules = InputRules(counters=[counter.name for counter in counters])
+        plan = Planner(self._effects(loop, loop.statement.body, clause), loop, self.options, rules).plan()
+        record = self._record(plan, clause, from_value=(), head=[element.input])
+        self.run_map(Elements(plan.code, record, [clause], lambda: Inputs([element.input]), None, loop.line))
+
+    def _run_loop(self, loop: Loop) -> None:
+        self._has_reached_loop = True
+        notebook_settings(self.shell).add_local(loop.above)
+        space = self.shell.user_ns
+        named = names_used_by(loop.statement.iter)
+        fetch_for_kernel(self.shell, [ast.Expr(loop.statement.iter)])
+        remind(self.shell, named)
+        older = named - find_uses(loop.above).binds
+        iterators = sorted(name for name in older if isinstance(space.get(name), Iterator))
+        used_up = f"Create {quoted(iterators)} again, because an iterator gives each item only once."
+        body = read_statements(loop.statement.body, loop.clause.names)
+        from_value = names_for_last_line(self.options.wanted, body, space, own=loop.clause.names, is_map=True)
+        try:
+            elements = self._prepare(loop, from_value)
+            if elements is not None:
+                self._run_iterations(loop, elements)
+        except OptionError as error:
+            # IPython keeps the frames, and they have all variables of the notebook.
+            traceback.clear_frames(error.__traceback__)
+            if iterators:
+                error.args = (f"{error}\n{used_up}",)
+            raise
+        except BaseException as error:
+            if iterators:
+                error.add_note(used_up)
+            raise
+        if elements is None:
+            if self.options.map_options.get("resume") is True:
+                waiting_table(space).replays.check_left_out(loop.line)
+            hint = NOT_ON_SERVER if self.is_on_server else ""
+            _report(f"The loop has no inputs. {used_up if iterators else hint}".strip())
+            space.update({variable: [] for variable in self.options.wanted})
+
+    def _run_iterations(self, loop: Loop, elements: Elements) -> None:
+        """Run the map, and update the variables of the iterations."""
+        assert elements.replay and elements.replay.plan and elements.replay.inputs
+        space = self.shell.user_ns
+        plan = elements.replay.plan
+        wanted = self.options.wanted
+        elements.input.leftovers = leftover_names(plan, kept=wanted)
+        try:
+            leftovers = self.run_map(elements)
+        except (OptionError, ResumeError) as error:
+            if removal := remove_after_refusal(space, self.name, elements.replay):
+                error.args = (f"{error}\n{removal}",)
+            raise
+        except BaseException:
+            remove_after_failure(space, self.name, plan, kept={*wanted, *self._read_before(loop)})
+            raise
+        waiting_table(space).forget(wanted)
+        leave_variables(space, self.name, plan, elements.replay.inputs, kept=wanted)
+        receive_leftovers(space, self.name, leftovers)
+
+    def _read_before(self, loop: Loop) -> set[str]:
+        """Return the variables that the next attempt of this cell needs in order to reach its first iteration."""
+        last_line = loop.statement.iter.end_lineno or 0
+        search = ReadSearch(self.shell.user_ns, {})
+        search.add_names(use.name for use in self.code.uses.inputs if use.line <= last_line)
+        return search.names
+
+    def _prepare(self, loop: Loop, from_value: tuple[str, ...]) -> Elements | None:
+        """Evaluate the `for` line, and plan the loop. Return None if it has no inputs."""
+        created = new_variables(loop, self.shell.user_ns)
+        statements = _keeping_value(loop.statement.body) if from_value else loop.statement.body
+        effects = self._effects(loop, statements, loop.clause)
+        if _fetch(self.shell, {*effects.changed, *effects.scope.private.difference(loop.clause.names)}):
+            effects = self._effects(loop, statements, loop.clause)
+        counters = find_induction_variables(effects, loop.statement.iter)
+        clause = with_counters(loop.clause, counters)
+        kept = loop.comprehension.kept_inputs if loop.comprehension else ()
+        inputs = LoopInputs(loop.statement, clause, self.local_file, effects, counters, kept=kept)
+        if not inputs.head:
+            return None
+        effects = self._effects(loop, statements, clause, list(map(inputs.bound, inputs.head)))
+        plan = Planner(effects, loop, self.options, inputs.rules).plan()
+        _fetch(self.shell, plan.seen.union(plan.results))
+        space = self.shell.user_ns
+        read = {name: space[name] for name in plan.read if name in space}
+        note_differences(plan.body.tree, read, self.options.private)
+        note_late_pauses(plan.records.code.values(), effects.scope)
+        outside = {
+            name: space[name] for name in (plan.read | plan.seen) & space.keys() - effects.scope.private
+        }
+        if not (plan.records.code or loop.comprehension):  # a failed run must not keep other variables alive
+            has_keys = any(key_expressions(*effects.writes))
+            outside = {
+                name: value for name, value in outside.items() if has_keys and compares_by_identity(value)
+            }
+        of_blocks = {name.id for name in names_in(*loop.contexts)}
+        needs_block = loop.has_cleanup and bool(plan.records.code or of_blocks.intersection(plan.results))
+        return Elements(
+            plan.code,
+            self._record(plan, clause, from_value, inputs.head),
+            [clause],
+            functools.partial(inputs.for_map, plan.read),
+            Replay(
+                plan,
+                self.local_file,
+                inputs,
+                outside,
+                needs_block=needs_block or bool(loop.comprehension),
+                is_on_server=self.is_on_server,
+                new_variables=created,
+                needed_change=needed_change(
+                    plan, inputs, self.options, new=created, read_before=self._read_before(loop)
+                ),
+            ),
+            loop.line,
+            list(self._notes(loop, plan)),
+        )
+
+    def _effects(
+        self,
+        loop: Loop,
+        statements: list[ast.stmt],
+        clause: MapClause,
+        inputs: Sequence[dict[str, object]] = (),
+    ) -> Effects:
+        variables = _variables(self.shell)
+        return Effects(Scope(statements, clause.names, variables, private=loop.private, inputs=inputs))
+
+    def _record(
+        self, plan: Plan, clause: MapClause, from_value: tuple[str, ...], head: Sequence[object]
+    ) -> CellInput:
+        record = CellInput(
+            self.code.source,
+            self.file,
+            self.options.wanted,
+            is_blocking=not self.options.background,
+            space=self.shell.user_ns,
+            target=clause.target,
+            own=plan.own,
+            body=plan.body,
+            from_value=from_value,
+            existing_wins=runs_unseen_code(plan.code),
+        )
+        for_map(self.shell, plan.code, record, head)
+        return record
+
+    def _notes(self, loop: Loop, plan: Plan) -> Iterator[str]:
+        if plan.ordered_lines:
+            yield f"In the notebook, in order: {_line_numbers(plan.ordered_lines)}."
+        if self.options.private:
+            yield f"Unchanged in the notebook, because each worker has its own copy: {quoted(self.options.private)}."
+
+
+def plan_writes(
+    shell: InteractiveShell,
+    code: CellCode,
+    targets: Collection[str],
+    wanted: Collection[str],
+    *,
+    has_value: bool,
+) -> Plan | None:
+    """Plan a cell with `--map 'x in xs'`. Return None if it collects nothing. Raises OptionError."""
+    roots = {write.root for write in map(write_of, ast.walk(code.tree)) if write}
+    if not roots:
+        return None
+    # A variable that the cell also names elsewhere cannot be collected, so it may stay on the cluster.
+    named = {name.id for name in names_in(code.tree) if name not in roots}
+    _fetch(shell, {root.id for root in roots}.difference(named, wanted, targets))
+    of_scripts = with_script_variables(shell, dataclasses.replace(code, reads=()), targets).reads
+    effects = Effects(Scope(code.tree.body, targets, _variables(shell)))
+    plan = plan_map(effects, excluded=[*wanted, *of_scripts], has_value=has_value)
+    if plan is None:
+        return None
+    planned = dataclasses.replace(plan.code, semicolon=code.semicolon)
+    return plan._replace(code=with_script_variables(shell, planned, targets))
+
+
+def _variables(shell: InteractiveShell) -> Variables:
+    waiting = waiting_table(shell.user_ns).newest()
+    return Variables(
+        shell.user_ns, {name: group.summary.reads for name, group in waiting.items() if group.is_stored}
+    )
+
+
+def _fetch(shell: InteractiveShell, names: Collection[str]) -> bool:
+    """Fetch those of these variables that wait on the cluster. Return whether there were any."""
+    needed = waiting_table(shell.user_ns).needed_by(names=names)
+    fetch_needed(shell, needed)
+    return bool(needed)
+
+
+def _keeping_value(body: list[ast.stmt]) -> list[ast.stmt]:
+    """Let the last line assign the value for `-o`."""
+    *others, last = body
+    assert isinstance(last, ast.Expr)
+    assignment = ast.copy_location(ast.Assign([ast.Name(VALUE_NAME, ast.Store())], last.value), last)
+    return [*others, ast.fix_missing_locations(assignment)]
+
+
+def _line_numbers(numbers: Sequence[int]) -> str:
+    """Return "lines 3, 6-9" for these sorted numbers."""
+    spans = []
+    for _offset, pairs in itertools.groupby(enumerate(numbers), lambda pair: pair[1] - pair[0]):
+        first, *rest = (number for _position, number in pairs)
+        spans.append(f"{first}-{rest[-1]}" if rest else str(first))
+    return f"{'lines' if len(numbers) > 1 else 'line'} {', '.join(spans)}"
+
+
+def _report(text: str) -> None:
+    print(f"rustray: {text}", file=sys.stderr)

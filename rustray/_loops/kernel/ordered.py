@@ -1,0 +1,182 @@
+"""Runs the ordered lines in the kernel. The records of a row call this code, under the name `KERNEL_NAME`."""
+
+from __future__ import annotations
+
+import ast
+import copy
+import sys
+from collections.abc import Callable, Collection, Mapping
+from types import CodeType
+from typing import Any, NamedTuple
+
+from rustray._base.errors import OptionError
+from rustray._base.model.atoms import ATOMS
+from rustray._loops.read_only import ObjectState
+from rustray._loops.worker.aliases import ORIGINAL_DEPTH
+from rustray._loops.worker.file_order import LaterUses
+from rustray._loops.worker.guards import EARLIER_ITERATION
+from rustray._loops.worker.snapshots import ChangedLater
+
+_ONCE = "__cell_once__"
+_HANDLED = "__cell_handled__"
+
+
+class LateRefusal(OptionError):
+    """The replay has shown that the loop differs from plain Python."""
+
+
+class Step(NamedTuple):
+    """The index of an iteration, and the number of its ordered lines that have ended."""
+
+    iteration: int
+    lines: int
+
+
+def _compile(statements: list[ast.stmt], file: str) -> CodeType:
+    """The statements may have `continue`. They are the last ones of their iteration then."""
+    loop = ast.For(ast.Name(_ONCE, ast.Store()), ast.Constant("1"), copy.deepcopy(statements), [])
+    for node in ast.walk(loop):
+        if isinstance(node, ast.ExceptHandler):
+            node.body.insert(0, ast.Expr(ast.Call(ast.Name(_HANDLED, ast.Load()), [], [])))
+    tree = ast.fix_missing_locations(ast.Module([ast.copy_location(loop, statements[0])], []))
+    return compile(tree, file, "exec", dont_inherit=True)
+
+
+class OrderedLines:
+    """The state of one replay, besides its variables. `_loops/worker/aliases.py` explains its checks.
+
+    Parameters
+    ----------
+    code
+        The present statements of each record. So after the repair of an ordered line, resume computes nothing.
+    own
+        The variables of the workers. An ordered line must never read the notebook's older values of them.
+    outside, inputs
+        The originals: the notebook's variables at the start of the run, and those of the `for` line for an index.
+
+    Attributes
+    ----------
+    originals
+        For the running iteration, the notebook's objects by the ids of their copies.
+    show_output
+        See `Replay.show_output`.
+    later_uses
+        The files that workers have used after ordered lines, by iteration.
+    """
+
+    def __init__(
+        self,
+        space: dict[str, Any],
+        file: str,
+        *,
+        code: Mapping[str, list[ast.stmt]],
+        own: Collection[str],
+        outside: Mapping[str, object],
+        inputs: Callable[[int], Mapping[str, object]] | None,
+    ) -> None:
+        self._space = space
+        self._code = {key: _compile(statements, file) for key, statements in code.items()}
+        self._own = own
+        self._outside = outside
+        self._inputs = inputs
+        # The notebook may have assigned variables since the start of a background run.
+        self._restored = {name: value for name, value in outside.items() if space.get(name) is not value}
+        self._in_use: ObjectState | None = None
+        self._detached: list[ObjectState] = []
+        self.index = 0
+        self.show_output: Callable[[int, int], None] | None = None
+        self.originals: dict[int, object] = {}
+        self.later_uses: dict[int, LaterUses] = {}
+        self._ended_lines = 0
+
+    def step(self) -> Step:
+        return Step(self.index, self._ended_lines)
+
+    def add_later_uses(self, uses: LaterUses) -> None:
+        self.later_uses[self.index] = uses
+
+    def run(self, key: str, values: dict[str, object], source: str) -> None:
+        """Run a line. The worker's variables are global meanwhile, because functions and magics may read them."""
+        if self.show_output is not None:
+            self.show_output(self.index, self._ended_lines)
+        if key not in self._code:
+            self._code[key] = _compile(ast.parse(source).body, "<loop>")
+        space = self._space
+        values = {**self._restored, **values, _HANDLED: self._check_handled, _ONCE: None}
+        hidden = {name: space.pop(name) for name in (*self._own, *values) if name in space}
+        try:
+            space |= values
+            exec(self._code[key], space)
+        finally:
+            for name in values:
+                space.pop(name, None)
+            space |= hidden
+        self._ended_lines += 1
+
+    def _check_handled(self) -> None:
+        error = sys.exception()
+        if type(error) is NameError and error.name in self._own:
+            raise LateRefusal(f"%%remote --map: {EARLIER_ITERATION.format(error.name)}")
+
+    def input(self, name: str) -> object:
+        if self._inputs is None:
+            raise LateRefusal(
+                f"The loop writes into its input `{name}`, which only an earlier kernel had. Run it again."
+            )
+        return self._inputs(self.index)[name]
+
+    def begin(self, originals: Mapping[str, object], in_use: list[object], detached: list[object]) -> None:
+        """Take the `Aliases` of a row. A later kernel has no originals, and so it keeps the copies."""
+        if originals and self._inputs is not None:
+            known = {**self._outside, **self._inputs(self.index)}
+            self.originals = {id(value): known[name] for name, value in originals.items() if name in known}
+        if in_use:
+            self._in_use = ObjectState(self.with_originals(in_use), with_generators=True)
+        # `Replay` compares the originals themselves.
+        if copies := [value for value in detached if id(value) not in self.originals]:
+            self._detached.append(ObjectState(self.with_originals(copies), with_generators=True))
+
+    def with_originals(self, value: Any, depth: int = ORIGINAL_DEPTH) -> Any:
+        """Replace the copies in a value. A container changes in place, because other records may have it too."""
+        kind = type(value)
+        if id(value) in self.originals:
+            return self.originals[id(value)]
+        if kind is ChangedLater:
+            return ChangedLater(*(self.with_originals(state, depth) for state in value))
+        is_container = isinstance(value, dict) or kind in (tuple, frozenset, list, set)
+        if not (is_container and depth and self.originals):
+            return value
+        old = [*value, *value.values()] if isinstance(value, dict) else list(value)
+        new = [part if type(part) in ATOMS else self.with_originals(part, depth - 1) for part in old]
+        if all(before is after for before, after in zip(old, new, strict=True)):
+            return value
+        if kind in (tuple, frozenset):
+            return kind(new)
+        count = len(value)
+        value.clear()
+        if kind is list:
+            value.extend(new)
+        elif kind is set:
+            value.update(new)
+        else:
+            value.update(dict(zip(new[:count], new[count:], strict=True)))
+        return value
+
+    def end_iteration(self) -> None:
+        self.originals = {}
+        self._ended_lines = 0
+        if self._in_use is not None:
+            state, self._in_use = self._in_use, None
+            _check(state)
+
+    def end(self) -> None:
+        while self._detached:
+            _check(self._detached.pop())
+
+
+def _check(state: ObjectState) -> None:
+    if state.has_changed():
+        raise LateRefusal(
+            "%%remote --map: the notebook has changed an object that the iterations also use under another name, as in "
+            "d[k] = y and then d[k] *= 2. So the results may be wrong. Store a copy, as in d[k] = y.copy()."
+        )

@@ -1,0 +1,466 @@
+"""Carries out the recorded writes and the ordered lines of a map in the notebook."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import functools
+import re
+import shlex
+import traceback
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from rustray._base.errors import OptionError
+from rustray._base.text import counted
+from rustray._cells.kernel.replays import PendingWrites, quoted
+from rustray._cells.variables.digests import digest
+from rustray._cells.variables.random_states import read_states
+from rustray._loops.compiler.notes import note_lost_gradient
+from rustray._loops.compiler.plan import Plan
+from rustray._loops.kernel.file_order import OrderedFiles
+from rustray._loops.kernel.inputs import LoopInputs
+from rustray._loops.kernel.ordered import LateRefusal, OrderedLines
+from rustray._loops.kernel.receivers import RECEIVER_NAMES, with_receiver
+from rustray._loops.kernel.second_run import file_lengths, is_result, list_lengths
+from rustray._loops.kernel.slow_lines import LineTimes, ordered_lines, watching
+from rustray._loops.kernel.unaliased import is_memory_map
+from rustray._loops.read_only import ObjectState, ReadOnlyVariables
+from rustray._loops.worker.write_log import KERNEL_NAME
+from rustray._maps.saved.records import PlannedWrites
+from rustray._maps.state import MISSING, MapState
+from rustray._pickling.serialization.parts import is_mutable
+from rustray._runtime.fingerprints.files.stamps import Stamps
+from rustray._storage.durable.runs import Written
+
+RESUME = "Run its cell again with --resume, which uses the saved iterations."
+REPAIR = (
+    "If your repair changes what this line gets from the workers, run the cell without --resume. Otherwise --resume "
+    "reuses the saved iterations."
+)
+IN_TRY = (
+    "The `try` around this line runs in a worker, so it cannot catch this error. Compute the value into a variable, "
+    "as in y = f(x). Below that, give the line that stores y a `try` of its own."
+)
+_HOLE = re.compile(r"_\d+")
+
+
+class Rows(NamedTuple):
+    """The results of a run.
+
+    Attributes
+    ----------
+    name
+        The name of the run for `%rustray get`.
+    collected
+        See `Body`.
+    records
+        The records of each iteration in their order, or None for an unfinished one.
+    name_of
+        Returns the description of an input for its index.
+    files
+        The files that each iteration has used in its worker, by its index.
+    first
+        The index of the first of these iterations. Those before it are written already.
+    has_gaps
+        Whether some iterations of the run have no records, so that it may be resumed.
+    """
+
+    name: str
+    collected: Sequence[str]
+    records: Iterable[Sequence[Any] | None]
+    name_of: Callable[[int], str]
+    files: Mapping[int, Stamps] = {}
+    first: int = 0
+    has_gaps: bool = False
+
+
+@dataclass
+class _Attempt:
+    """A replay that has begun. With early writes, it continues over several calls.
+
+    Attributes
+    ----------
+    returned
+        The variables for the lines below the loop. A failed cell removes them, and `%rustray get` restores them.
+    digests
+        The state in which a failed cell has left the written variables.
+    """
+
+    kernel: OrderedLines
+    files: OrderedFiles
+    compare: Callable[[], None] | None
+    returned: dict[str, object] = field(default_factory=dict)
+    digests: dict[str, object] = field(default_factory=dict)
+
+    def check(self) -> None:
+        assert self.compare is not None
+        self.compare()
+
+
+@dataclass(eq=False)
+class Replay(PendingWrites):
+    """What the kernel knows about the writes of one run. For a run of an earlier kernel, it has only the defaults.
+
+    Attributes
+    ----------
+    file
+        The name of the cell, for tracebacks.
+    outside
+        The objects that ordered lines and keys may need, as the variables had them at the start of the run.
+    needs_block
+        Whether the writes must happen inside the `with` or `try` around the loop.
+    is_on_server, file_note
+        Whether the workers are behind `ssh://`. If so, the note about a file that ordered lines have written, or "".
+    new_variables
+        See `new_variables`.
+    needed_change
+        Why a plain loop waits with its writes, as `early_writes` has decided. Otherwise "".
+    written, written_paths
+        The number of first iterations that the latest attempt has passed, and the files of its ordered lines.
+    has_failed, damaged
+        Whether an attempt has raised an error, and the variables that it has left with a part of the writes.
+    show_output
+        Shows the workers' output up to an iteration and a number of its ordered lines. None without ordered output.
+    """
+
+    plan: Plan | None = None
+    file: str = "<loop>"
+    inputs: LoopInputs | None = None
+    outside: Mapping[str, object] = field(default_factory=dict)
+    needs_block: bool = False
+    is_on_server: bool = False
+    file_note: str = ""
+    new_variables: frozenset[str] = frozenset()
+    needed_change: str = ""
+    written: int = 0
+    written_paths: set[str] = field(default_factory=set)
+    has_failed: bool = False
+    show_output: Callable[[int, int], None] | None = None
+    damaged: Collection[str] = ()
+    on_guard: Callable[[Callable[[], bool]], None] | None = None  # see `MapState.guard_snapshot`
+    _obstacle: str = ""
+    _originals: ObjectState | None = None
+    _attempt: _Attempt | None = None
+    _before: Written | None = None
+    _appended: Collection[str] = ()
+    _is_postponed: bool = False
+    _times: LineTimes | None = None
+
+    @property
+    def growing(self) -> frozenset[str]:
+        return self.plan.growing if self.plan else frozenset()
+
+    @property
+    def has_ordered_lines(self) -> bool:
+        return self.plan is not None and bool(self.plan.records.code)
+
+    def measuring(self, elapsed_s: float) -> contextlib.AbstractContextManager[None]:
+        """Report slow ordered lines in a portion of the replay, which begins `elapsed_s` after the start of the run."""
+        if self.plan is None or not self.has_ordered_lines:
+            return contextlib.nullcontext()
+        self._times = self._times or ordered_lines(self.plan.slow_advice)
+        return watching(self._times, self.file, parallel_s=elapsed_s - self._times.total_s)
+
+    def planned(self, space: Mapping[str, object]) -> PlannedWrites:
+        """Describe the writes for resume, before the run."""
+        assert self.plan is not None
+        return PlannedWrites(
+            lines=self.plan.write_lines,
+            lists=list_lengths(space, self.growing),
+            files=file_lengths(space, self.growing - self.new_variables),
+            has_database=self.plan.has_database,
+        )
+
+    def record(self, space: Mapping[str, object]) -> Written:
+        """Describe the writes for resume, after the run."""
+        before = self._before or Written()
+        now = list_lengths(space, before.lists)
+        return Written(
+            iterations=max(self.written, int(self.has_failed)),
+            lists={name: before.lists[name] for name in now if now[name] > before.lists[name]},
+            files=before.files,
+            appended=sorted(self._appended),
+            unwritten=self.unwritten,
+        )
+
+    def postpone(self, rows: Rows, space: dict[str, Any]) -> None:
+        """The cell ends without the other writes. Other cells may run before `%rustray get` asks for them.
+
+        `rows` has no records. Raises LateRefusal, because the early writes stay in the notebook.
+        """
+        self._is_postponed = True
+        self.on_guard = None  # it keeps the run alive
+        if (attempt := self._attempt) is not None:
+            assert self.plan and self.plan.body.loop
+            self._run(rows, space, is_last=True)
+            attempt.compare = None  # it keeps the variables alive
+            attempt.digests = {name: digest(space.get(name)) for name in rows.collected}
+            attempt.returned = {
+                name: space[name] for name in space.keys() & self.plan.body.written_names & self.plan.own
+            }
+        if self.needs_block:
+            self._obstacle = "the block around it has ended"
+        if self._obstacle:
+            self.outside = {}
+            self._attempt = None
+        elif self.plan and self.plan.ordered_lines:
+            self._originals = ObjectState([self.outside, self.inputs and self.inputs.stored])
+
+    def run_early(self, rows: Rows, space: dict[str, Any]) -> None:
+        """Carry out the writes of the next iterations of a running loop. Raises their errors, and OptionError."""
+        self._run(rows, space, is_last=False)
+
+    def _continued(self, rows: Rows, data: list[str], space: dict[str, Any]) -> _Attempt:
+        """Return the attempt of the early writes, or begin a new one."""
+        plan = self.plan
+        if self._attempt is None:
+            kernel = OrderedLines(
+                space,
+                self.file,
+                code=plan.records.code if plan else {},
+                own=plan.own.difference(plan.body.loop.ordered) if plan and plan.body.loop else (),
+                outside=self.outside,
+                inputs=self.inputs.originals if self.inputs else None,
+            )
+            self._attempt = _Attempt(kernel, OrderedFiles(rows.files, kernel.later_uses), compare=None)
+            if self._before is None:
+                self._before = Written(lists=list_lengths(space, data), files=file_lengths(space, data))
+        self._attempt.compare = self._attempt.compare or self._comparison(data, space)
+        return self._attempt
+
+    def _has_lost_early_writes(self, space: Mapping[str, object]) -> bool:
+        if self._attempt is None:  # the rest of the writes has failed
+            return True
+        digests = self._attempt.digests
+        return any(name in self.assigned or digest(space.get(name)) != digests[name] for name in digests)
+
+    def run(self, rows: Rows, space: dict[str, Any]) -> None:
+        """Carry out the writes of the finished iterations. Raises their errors, and OptionError."""
+        if self._originals is not None and self._originals.has_changed():
+            self._obstacle = "the notebook has changed an object that its ordered lines may read"
+        if rows.first and not self._obstacle and self._has_lost_early_writes(space):
+            first = counted(rows.first, "iteration")
+            self._obstacle = (
+                f"it has written its first {first} into {quoted(rows.collected)}, "
+                "and these values have changed since"
+            )
+        if self._obstacle:
+            raise OptionError(
+                f"The loop {rows.name} cannot write its results, because {self._obstacle}. {RESUME}"
+            )
+        missing = [variable for variable in rows.collected if variable not in space]
+        missing += [variable for variable in self.damaged if variable not in (*self.assigned, *missing)]
+        if missing:
+            raise OptionError(
+                f"The loop {rows.name} cannot write its results yet. {_create_again(missing, rows)}"
+            )
+        if self._attempt is not None:
+            space |= self._attempt.returned
+        self._run(rows, space, is_last=True)
+        self._attempt = None
+        if self.plan and self.plan.body.loop:
+            note_lost_gradient(space, written=self.plan.results, read=self.plan.read)
+
+    def _run(self, rows: Rows, space: dict[str, Any], *, is_last: bool) -> None:
+        """Write a portion. The guards that read all variables or all files follow only the last one."""
+        data = [variable for variable in rows.collected if is_result(space.get(variable))]
+        try:
+            attempt = self._continued(rows, data, space)
+            with self._comparing_files(rows, space, attempt, is_last=is_last), self._forbidding_draws():
+                self._write(rows, space, attempt)
+                if is_last:
+                    attempt.kernel.end()
+                    attempt.check()
+        except BaseException as error:
+            self._attempt = None
+            self.has_failed = True
+            self.damaged = data
+            self.assigned = set()
+            if self.inputs is not None:
+                self.inputs.live.clear()  # their iterators belong to the old objects
+            if rows.first or not is_last:
+                self._obstacle = "one of its writes has failed"
+            elif self.plan and self.plan.changes_rows:
+                self._obstacle = "its first attempt may have changed them"
+            if not isinstance(error, LateRefusal):
+                error.add_note(self._advice(error, rows))
+            raise
+
+    def _advice(self, error: BaseException, rows: Rows) -> str:
+        sentences = [f"The notebook has written {counted(self.written, 'iteration')}."]
+        frames = traceback.walk_tb(error.__traceback__)
+        line = next((line for frame, line in frames if frame.f_code.co_filename == self.file), 0)
+        if not isinstance(error, Exception):
+            sentences.append(RESUME)
+        elif self.plan and self.plan.body.loop and line in self.plan.lines_in_try:
+            sentences += [IN_TRY, "Then run the cell without --resume."]
+        else:
+            sentences.append(REPAIR)
+        if self.damaged and not (self._obstacle or self.has_ordered_lines or self.needs_block):
+            sentences.append(f"To write the same values again: {_create_again(self.damaged, rows)}")
+        return " ".join(sentences)
+
+    @contextlib.contextmanager
+    def _comparing_files(
+        self, rows: Rows, space: dict[str, Any], attempt: _Attempt, *, is_last: bool
+    ) -> Iterator[None]:
+        """Raise LateRefusal if the ordered lines and the workers needed their plain order in a file."""
+        if self.plan and not self.has_ordered_lines:
+            yield
+            return
+        files = attempt.files
+        try:
+            with contextlib.ExitStack() as stack:
+                stack.enter_context(files.watching_handles(space, with_hidden=is_last))
+                # The observer's audit hook stays in the kernel, so only a loop that needs it installs it.
+                may_append = rows.has_gaps and (self.plan is None or self.plan.changes_rows)
+                if rows.files or self.is_on_server or may_append:
+                    stack.enter_context(files.observing(attempt.kernel.step))
+                yield
+        except Exception:  # the content of another iteration may be its cause
+            is_last = True
+            raise
+        finally:
+            self.written_paths = files.written
+            self._appended = files.appended
+            if self.is_on_server:
+                self.file_note = files.note_for_ssh()
+            if is_last and (conflict := files.conflict()):
+                raise LateRefusal(f"%%remote --map: {conflict}")
+
+    @contextlib.contextmanager
+    def _forbidding_draws(self) -> Iterator[None]:
+        """Between two portions, the `for` line may draw random numbers. So each portion has its own comparison."""
+        rules = self.plan.body.loop if self.plan and self.plan.ordered_lines else None
+        if not (rules and (rules.sets_seed or rules.has_seed_option)):
+            yield
+            return
+        generators = read_states()
+        yield
+        if not generators.items() <= read_states().items():
+            raise LateRefusal(
+                "%%remote --map: an ordered line has drawn random numbers in the notebook, but the seed is set in "
+                "the workers. Draw the numbers into a variable, in a line above it."
+            )
+
+    def _comparison(self, data: list[str], space: dict[str, Any]) -> Callable[[], None]:
+        """Return a function that raises LateRefusal if the writes have changed what the workers have read.
+
+        The planner sees only the usual ways in which two variables share data. This comparison sees all of them.
+        """
+        # A write may store an original in a new variable, and a later write may change it there.
+        may_have_aliases = self._is_postponed or (self.plan and self.plan.changes_rows)
+        unshared = () if may_have_aliases else self.new_variables
+        others = [space[name] for name in data if name not in unshared or is_memory_map(space[name])]
+        can_be_shared = self.has_ordered_lines or any(map(is_mutable, others))
+        if self.plan is None or not can_be_shared:
+            return lambda: None
+        read = ReadOnlyVariables(space, self.plan.read)
+        inputs = ObjectState(self.inputs and self.inputs.stored)
+        if self.on_guard is not None:
+            self.on_guard(lambda: bool(read.change()) or inputs.has_changed())
+
+        def compare() -> None:
+            changed = read.change()
+            if changed or inputs.has_changed():
+                what = f"`{changed}`" if changed else "its inputs"
+                raise LateRefusal(
+                    f"%%remote --map: the writes of the loop have also changed {what}, which the iterations have read "
+                    "before. So the results may be wrong. Let the loop read a copy, or collect in a new variable."
+                )
+
+        return compare
+
+    def _write(self, rows: Rows, space: dict[str, Any], attempt: _Attempt) -> None:
+        plan = self.plan
+        kernel = attempt.kernel
+        show_output = kernel.show_output = self.show_output
+        lines = plan.records.lines if plan else {}
+        live_inputs = self.inputs.live if self.inputs else []
+
+        @functools.cache
+        def writer(text: str) -> tuple[Callable[..., None], int]:
+            code, count = _compiled(text, self.file, lines.get(text, 1))
+            return FunctionType(code, space, argdefs=(*RECEIVER_NAMES.values(), kernel)), count
+
+        self.written = rows.first
+        for index, records in enumerate(rows.records, rows.first):
+            if records is not None:
+                kernel.index = index
+                try:
+                    _write_row(records, writer, kernel)
+                except Exception as error:
+                    error.add_note(f"The notebook has run this line for {rows.name_of(index)}.")
+                    raise
+            self.written += 1
+            if show_output is not None:
+                show_output(index + 1, 0)
+            for live in live_inputs:
+                live.check_next(index)
+            # In the second run of a cell, the last iteration may restore the state of the start.
+            if index < 2 and plan and plan.changes_rows and plan.ordered_lines:
+                attempt.check()
+
+
+def _write_row(
+    records: Sequence[Any], writer: Callable[[str], tuple[Callable[..., None], int]], kernel: OrderedLines
+) -> None:
+    position = 0
+    end = len(records)
+    while position < end:
+        write, count = writer(records[position])
+        position += 1 + count
+        if kernel.originals:
+            write(*map(kernel.with_originals, records[position - count : position]))
+        else:
+            write(*records[position - count : position])
+    kernel.end_iteration()
+
+
+def _create_again(variables: Collection[str], rows: Rows) -> str:
+    return (
+        f"Create {quoted(variables)} as before the loop, and then run: %rustray get {shlex.quote(rows.name)}"
+    )
+
+
+@functools.lru_cache(maxsize=1000)
+def _compiled(text: str, file: str, line: int) -> tuple[Any, int]:
+    statement = with_receiver(ast.parse(text).body[0], line)
+    names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
+    holes = [f"_{number}" for number in range(len([name for name in names if _HOLE.fullmatch(name)]))]
+    parameters = [*holes, *RECEIVER_NAMES, KERNEL_NAME]
+    module = ast.parse(
+        f"def write({', '.join(parameters)}): global {', '.join(names.difference(parameters)) or '_'}"
+    )
+    function = module.body[0]
+    assert isinstance(function, ast.FunctionDef)
+    function.body.append(statement)
+    for node in ast.walk(statement):
+        # A traceback shows the user's line, in which the columns of this text would mark the wrong part.
+        vars(node).update(lineno=line, end_lineno=line, col_offset=-1, end_col_offset=-1)
+    definitions: dict[str, Any] = {}
+    exec(compile(module, file, "exec"), definitions)
+    return definitions["write"].__code__.replace(co_name="<module>", co_qualname="<module>"), len(holes)
+
+
+def rows_of(state: MapState, name: str, indices: Iterable[int]) -> Rows:
+    """Return the next iterations that are not written yet."""
+    return Rows(
+        name,
+        state.layout.collected or (),
+        _records_of(state, indices),
+        state.name_of,
+        state.files,
+        first=state.written,
+        has_gaps=not state.is_success,
+    )
+
+
+def _records_of(state: MapState, indices: Iterable[int]) -> Iterator[Sequence[Any] | None]:
+    first = len(state.layout.outputs) + 1
+    for index in indices:
+        row = state.value(index)
+        yield None if row is MISSING else row[first:]

@@ -1,0 +1,127 @@
+"""Measures the lines of a loop's cell that the kernel runs, and reports them while they are slow.
+
+The source cannot show which line is slow. So a thread looks at the running line, as a sampling profiler does.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import sys
+import textwrap
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator, Mapping
+
+from rustray._base.text import short_duration
+from rustray._integrations.ipykernel import kernel_shell
+from rustray._loops.compiler.locate import Loop, find_candidates, for_line
+from rustray._runtime.console import cells
+
+SLOW_S = 5.0
+SAMPLE_S = 0.2
+MAX_LINE_CHARS = 60
+
+
+class LineTimes:
+    """Adds up the time of some lines, over any number of portions. It has no clock.
+
+    `explain` returns the sentences for the number of a line. Lines with the same sentences count together.
+    """
+
+    def __init__(self, subject: str, explain: Callable[[int], str]) -> None:
+        self._subject = subject
+        self._explain = explain
+        self._seconds: dict[str, float] = {}
+        self._reported: set[str] = set()
+        self._since = 0.0
+        self._line = 0
+
+    @property
+    def total_s(self) -> float:
+        return sum(self._seconds.values())
+
+    def begin(self, now: float) -> None:
+        self._since = now
+
+    def sample(self, now: float, line: int, parallel_s: float) -> str:
+        """Give the time since the last call to `line`, or for 0 to the line before. Return a new note, or ""."""
+        self._line = line or self._line
+        explanation = self._explain(self._line)
+        self._seconds[explanation] = self._seconds.get(explanation, 0.0) + now - self._since
+        self._since = now
+        total = self.total_s
+        slowest = max(self._seconds, key=self._seconds.__getitem__)
+        if total < SLOW_S or total <= parallel_s or slowest in self._reported:
+            return ""
+        self._reported.add(slowest)
+        duration = short_duration(total)
+        return (
+            f"{self._subject} have run for {duration} in the notebook, and not in parallel. {slowest}".strip()
+        )
+
+
+@contextlib.contextmanager
+def watching(times: LineTimes, file: str, parallel_s: float) -> Iterator[None]:
+    """Measure a block that runs lines of the cell `file`. The kernel has waited `parallel_s` for the loop."""
+    watched = threading.get_ident()
+    shell = kernel_shell()
+    cell = shell.get_parent() if shell is not None else {}
+    has_ended = threading.Event()
+
+    def watch() -> None:
+        is_last = False
+        while not is_last:
+            # The rhythm continues over the portions. Otherwise no sample would fall into a short one.
+            is_last = has_ended.wait(SAMPLE_S - times.total_s % SAMPLE_S)
+            line = _running_line(watched, file)
+            if note := times.sample(time.monotonic(), line, parallel_s):
+                if shell is None:
+                    print(f"rustray: {note}", file=sys.stderr)
+                else:  # the lines may have redirected the stream
+                    cells.publish(shell, cell, "stderr", f"rustray: {note}\n")
+
+    times.begin(time.monotonic())
+    thread = threading.Thread(target=watch, name="rustray-slow-lines", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()
+
+
+def _running_line(thread: int, file: str) -> int:
+    """Return the line of the cell that a thread runs, outside of functions, or 0."""
+    for frame, line in traceback.walk_stack(sys._current_frames().get(thread)):
+        if frame.f_code.co_filename == file and frame.f_code.co_name == "<module>":
+            return line or 0
+    return 0
+
+
+def other_lines(statements: list[ast.stmt], loop: Loop) -> LineTimes:
+    """Return the measurement for the lines above and below the parallel `loop` of a cell."""
+    advice: dict[int, str] = {}
+    for candidate in find_candidates(statements):
+        other = candidate.statement
+        if (other.lineno, other.col_offset) == (loop.statement.lineno, loop.statement.col_offset):
+            continue
+        head = textwrap.shorten(for_line(other), MAX_LINE_CHARS, placeholder="…")
+        for line in range(other.lineno, (other.end_lineno or 0) + 1):
+            advice.setdefault(
+                line,
+                f"The slowest part is `{head}` in line {other.lineno}. To run this loop in parallel, give it a cell "
+                "of its own, with %%remote --map.",
+            )
+    otherwise = f"Only the loop in line {loop.statement.lineno} runs in the workers."
+    return LineTimes("Other lines of this cell", lambda line: advice.get(line, otherwise))
+
+
+def ordered_lines(advice: Mapping[int, str]) -> LineTimes:
+    """Return the measurement for the replay of a loop. `advice` is `Plan.slow_advice`."""
+
+    def explain(line: int) -> str:
+        return f"The slowest is line {line}. {advice.get(line, '')}" if line else ""
+
+    return LineTimes("The ordered lines", explain)

@@ -1,0 +1,110 @@
+"""The parts of a loop's cell that run in the kernel: the lines around the loop."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from rustray._cells.code.cell_source import read_statements
+from rustray._cells.code.uses import find_uses
+from rustray._cells.kernel.cell_inputs import fetch_for_kernel, remind
+from rustray._cells.kernel.waiting import waiting_table
+from rustray._loops.compiler.locate import Loop
+from rustray._loops.compiler.syntax import replaced
+from rustray._loops.kernel.slow_lines import other_lines, watching
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+_RUN = "__cell_loop__"
+_FAILURE = "__cell_failure__"
+
+
+class _Failure(BaseException):
+    """Leaves the blocks around a failed loop."""
+
+
+def _run_lines(shell: InteractiveShell, statements: list[ast.stmt], file: str) -> object:
+    """Run statements as a local cell would. Return the value of the last one."""
+    code = read_statements(statements)
+    table = waiting_table(shell.user_ns)
+    fetch_for_kernel(shell, statements)
+    remind(shell, code.reads)
+    for name in code.deletes:
+        table.prepare_del(name)
+    value = None
+    match statements:
+        case [*others, ast.Expr(value=last)]:
+            exec(compile(ast.Module(others, []), file, "exec", dont_inherit=True), shell.user_ns)
+            value = eval(compile(ast.Expression(last), file, "eval", dont_inherit=True), shell.user_ns)
+        case _:
+            exec(compile(ast.Module(statements, []), file, "exec", dont_inherit=True), shell.user_ns)
+    table.note_edited(code.targets.edited)
+    return value
+
+
+def run_around(
+    shell: InteractiveShell, statements: list[ast.stmt], loop: Loop, file: str, run_loop: Callable[[], object]
+) -> object:
+    """Run a cell in the kernel, with `run_loop` in place of its loop. Return the value of its last line.
+
+    So Python itself runs the `if`, `try` and `with` around the loop. But after a failure nothing is written, unlike in
+    a plain loop. An `except` of the cell would continue with empty results, and so it does not get this error.
+    """
+    space = shell.user_ns
+    table = waiting_table(space)
+    errors = []
+    times = other_lines(statements, loop)
+    watch = contextlib.ExitStack()
+
+    def run() -> object:
+        watch.close()
+        table.forget(find_uses(loop.above).always_binds)
+        began = time.monotonic()
+        try:
+            value = run_loop()
+        except BaseException as error:
+            errors.append(error)
+            raise _Failure from None
+        parallel_s = time.monotonic() - began
+        watch.enter_context(watching(times, file, parallel_s))
+        return value
+
+    position = statements.index(loop.outermost)
+    with watch:
+        watch.enter_context(watching(times, file, parallel_s=0.0))
+        _run_lines(shell, statements[:position], file)
+        with_call = _with_call(loop)
+        space |= {_RUN: run, _FAILURE: _Failure}
+        try:
+            with contextlib.suppress(_Failure):
+                value = _run_lines(shell, [with_call], file)
+        finally:
+            del space[_RUN], space[_FAILURE]
+        if errors:
+            raise errors.pop()
+        if loop.comprehension:
+            table.forget(find_uses([with_call]).always_binds)
+        if below := statements[position + 1 :]:
+            value = _run_lines(shell, below, file)
+            table.forget(find_uses(below).always_binds)
+    return value
+
+
+def _with_call(loop: Loop) -> ast.stmt:
+    """Return a copy of the statement around a loop, with a call in place of the loop."""
+    call = ast.Call(ast.Name(_RUN, ast.Load()), [], [])
+    old: ast.AST
+    new: ast.AST
+    if loop.comprehension:
+        old, new = loop.comprehension.expression, call
+    else:  # the call returns None
+        old, new = loop.statement, ast.If(call, [ast.Pass()], loop.statement.orelse)
+    statement: ast.stmt = replaced(loop.outermost, [(old, ast.copy_location(new, old))])
+    for node in ast.walk(statement):
+        if isinstance(node, ast.Try) and node.lineno <= loop.statement.lineno:
+            node.handlers.insert(0, ast.ExceptHandler(ast.Name(_FAILURE, ast.Load()), None, [ast.Raise()]))
+    return ast.fix_missing_locations(statement)

@@ -1,0 +1,1 @@
+"""Runs the parallel part of an iteration, logs its writes, and guards the plan. Start with `mapped_cell`."""

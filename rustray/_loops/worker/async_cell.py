@@ -1,0 +1,69 @@
+"""Runs a `--map` cell with `await` in a worker. Its elements overlap, so each needs its own global variables."""
+
+from __future__ import annotations
+
+import dis
+from collections.abc import Container
+from functools import cached_property
+from types import CodeType
+
+from rustray._loops.worker.mapped_cell import MappedCell
+from rustray._pickling.serialization.shared_globals import SharedGlobals
+
+NOT_SHARED = (
+    "Elements with `await` overlap, so a function from another cell cannot read their variable `{0}`. "
+    "Pass it as an argument."
+)
+
+
+class _ElementVariables(dict[str, object]):
+    """The globals of one element. All names but its `own` ones are read from `shared`, and written there too.
+
+    It begins as a copy, because the body of a class reads globals without `__getitem__`.
+    """
+
+    def __init__(self, shared: dict[str, object], own: Container[str]) -> None:
+        super().__init__(shared)
+        self._shared = shared
+        self._own = own
+
+    def __getitem__(self, name: str) -> object:
+        if name in self._shared and name not in self._own:
+            return self._shared[name]
+        return super().__getitem__(name)
+
+    def __setitem__(self, name: str, value: object) -> None:
+        super().__setitem__(name, value)
+        if name not in self._own:
+            self._shared[name] = value
+
+
+class AsyncMappedCell(MappedCell):
+    """A cell with `--map` and `await`, as the worker runs it. Each call is a coroutine with its own variables."""
+
+    @cached_property
+    def _private(self) -> frozenset[str]:
+        # After a `global` statement, Python assigns without `__setitem__`.
+        return self._own | _assigned_globals(self._code)
+
+    async def __call__(self, element: object, is_last: bool = False) -> object:
+        space = _ElementVariables(self._space, self._private)
+        self._begin(space, element)
+        try:
+            await eval(self._code, space)
+            self._series.shared = SharedGlobals((self._space, space))
+            return self._result(space, is_last)
+        except Exception as error:
+            if type(error) is NameError and error.name in space:
+                error.args = (f"{error}. {NOT_SHARED.format(error.name)}",)
+            else:
+                self._explain(error, space)
+            raise
+
+
+def _assigned_globals(code: CodeType) -> set[str]:
+    names = {step.argval for step in dis.get_instructions(code) if step.opname == "STORE_GLOBAL"}
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            names |= _assigned_globals(constant)
+    return names

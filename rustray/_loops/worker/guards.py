@@ -1,0 +1,139 @@
+"""Checks in a worker that the iterations of a plain loop keep the rules that its code does not show.
+
+A worker cannot know which element is its last one. So it compares the variables after each batch, before the values of
+this batch leave. Within a batch, it compares them after the first element, and then for 5 % of the time. If a
+comparison is slow, the map forms longer batches.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Collection
+from time import perf_counter
+from typing import Any
+
+from rustray._base.system.modules import imported
+from rustray._base.text.hidden_names import with_user_names
+from rustray._integrations.settings.cell_settings import value_settings
+from rustray._loops.advice import explain_changes
+from rustray._loops.read_only import ReadOnlyVariables
+from rustray._loops.worker.write_log import LoopRules, WriteLog
+from rustray._maps.records import Refusal
+from rustray._runtime.client.clock import SLOW_SHARE
+
+CHANGED_GLOBAL = (
+    "The loop has assigned or removed `{0}` through globals() or exec, but only in a worker. Collect the values in a "
+    "dict, as in tables[name] = table. For separate variables, add globals().update(tables) below the loop."
+)
+OTHER_FOLDER = (
+    "Line {0} runs in the notebook, and so not in the folder that its iteration has entered. Use whole paths instead "
+    "of changing the folder."
+)
+OTHER_SETTING = (
+    "The loop changes a setting of {0} in the workers, but its ordered lines run in the notebook, without it. "
+    "Make the setting above the loop."
+)
+EARLIER_ITERATION = (
+    "An iteration cannot read the `{0}` of an earlier iteration, or of the lines above the loop. If each iteration "
+    "needs its own, assign `{0}` at the start of the body. If all need the same, create it only above the loop."
+)
+HAS_DRAWN = (
+    "An iteration has left a figure open in its worker, where later iterations cannot draw into it. For one figure in "
+    "each iteration, end the body with plt.show(). For one common figure, use whole lines such as plt.plot(x, y), and "
+    "move plt.figure and plt.show out of the loop."
+)
+_OF_IPYTHON = "get_ipython", "_dh", "_exit_code"
+"""`%cd` and `!` change the last two."""
+
+
+class Guards:
+    """The checks of one worker. `space` has the global variables, and `own` are the names of each iteration."""
+
+    def __init__(self, space: dict[str, Any], own: Collection[str], rules: LoopRules) -> None:
+        self._rules = rules
+        self._own = own
+        outside = [name for name in space if not name.startswith("__") and name not in _OF_IPYTHON]
+        began = perf_counter()
+        self._variables = ReadOnlyVariables(space, set(outside).difference(rules.private))
+        self._space = space
+        self._folder = ""
+        self._settings: dict[str, str] = {}
+        self.seconds = perf_counter() - began
+        self.recording_s = 0.0
+        self._refusal = ""
+        self._due = 0.0
+        self._is_compared = True
+        self._figures = _open_figures()  # on Dask, other tasks may have left some
+
+    @property
+    def allows_values(self) -> bool:
+        return self._is_compared and not self._refusal
+
+    def begin_element(self) -> None:
+        # The notebook's settings apply only while elements run, and not yet at the start of a batch.
+        if self._rules.signature and not self._folder:
+            self._folder = os.getcwd()
+            self._settings = value_settings()
+
+    def end_element(self, writes: WriteLog) -> None:
+        if changed := [name for name, state in writes.inputs if state.has_changed()]:
+            self._compare(changed)
+        if writes.globals_before is not None:
+            self._compare_globals(writes.globals_before)
+        if writes.refusal:
+            self._refuse(writes.refusal)
+        for folder, line in writes.folders:
+            if folder != self._folder:
+                self._refuse(OTHER_FOLDER.format(line))
+        for missing in writes.swallowed:
+            if missing in self._own:
+                self._refuse(EARLIER_ITERATION.format(missing))
+        if not self._rules.has_own_figures and _open_figures() > self._figures:
+            self._refuse(HAS_DRAWN)
+        if self._settings:
+            for library, _settings in self._settings.items() - value_settings().items():
+                self._refuse(OTHER_SETTING.format(library))
+        self._is_compared = False
+        if perf_counter() >= self._due:
+            self._compare()
+
+    def refuses_unsendable(self, writes: WriteLog) -> bool:
+        """A row cannot be pickled. Refuse the loop if the cause is an ordered line, and not a result of the user."""
+        self._refuse(writes.unsendable_refusal())
+        return bool(self._refusal)
+
+    def end_batch(self, *, has_failed: bool) -> str:
+        # A failed element has not reached `end_element`.
+        if has_failed or not self._is_compared:
+            self._compare()
+        if self._refusal:
+            return Refusal(self._refusal)
+        return ""
+
+    def _compare(self, changed_inputs: Collection[str] = ()) -> None:
+        began = perf_counter()
+        changed = {name: self._space.get(name) for name in self._variables.changes()}
+        if changed or changed_inputs:
+            self._refuse(explain_changes(changed_inputs, changed, has_results=self._rules.has_results))
+        self.seconds = perf_counter() - began
+        self._due = began + SLOW_SHARE * self.seconds
+        self._is_compared = True
+
+    def _compare_globals(self, before: dict[str, object]) -> None:
+        space = self._space
+        allowed = {*self._own, *self._rules.private, *_OF_IPYTHON}
+        for name in sorted((before.keys() | space.keys()) - allowed, key=str):
+            is_same = name in before and name in space and before[name] is space[name]
+            if not (is_same or str(name).startswith("__")):
+                self._refuse(CHANGED_GLOBAL.format(name))
+
+    def _refuse(self, reason: str) -> None:
+        self._refusal = self._refusal or with_user_names(reason)
+
+
+def _open_figures() -> int:
+    # The first test is quicker, and each iteration comes here.
+    if "matplotlib.pyplot" in sys.modules and (pyplot := imported("matplotlib.pyplot")):
+        return len(pyplot.get_fignums())
+    return 0

@@ -1,0 +1,127 @@
+"""In a worker: packs the *leftovers* of a plain loop, which are the variables of its last iteration.
+
+They travel beside the row of this iteration. Among its writes they would be saved, and they would fail the iteration
+if they could not be pickled or loaded. Most users never read them, so no problem with them may harm the loop.
+`_loops/kernel/lastprivate.py` has the kernel's side.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from rustray._base.text import byte_size
+from rustray._cells.variables.packing import content_hash
+from rustray._cells.variables.pickles import Writer
+from rustray._cells.variables.records import Bundle, Reason, WaitingSummary
+from rustray._loops.read_only import ObjectState
+from rustray._loops.shared_parts import Parts, outermost, parts_in
+from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.parts import Place, connected, find, parts_of, place_of
+
+RETURNED_BYTES = 1 << 20
+"""Values of this size or more wait on the cluster."""
+_ROW = "row"
+
+
+@dataclass
+class LastPrivate:
+    """The variables of the last iteration, as the kernel gets them.
+
+    Attributes
+    ----------
+    in_row
+        The place of each variable whose object is in the row. So `model is models[-1]`, and it is sent only once.
+    bundles
+        The other small values.
+    waiting, stored
+        The large values, and the ref of the list of their bundles. It is None if the store had no room for them.
+    detached
+        The variables in these bundles that had a part in common with the row, and now have a copy of it.
+    of_row
+        The objects for `in_row`, after `connect`.
+    """
+
+    in_row: dict[str, Place] = field(default_factory=dict)
+    bundles: list[Bundle] = field(default_factory=list)
+    waiting: list[WaitingSummary] = field(default_factory=list)
+    stored: object = None
+    detached: set[str] = field(default_factory=set)
+    of_row: dict[str, object] = field(default_factory=dict)
+    _row: ObjectState | None = None
+
+    def connect(self, row: Sequence[object]) -> None:
+        """In the kernel, find the objects of the row. This must happen before its writes, which may change them."""
+        for name, place in self.in_row.items():
+            with contextlib.suppress(LookupError):  # an object has left this part out of its pickle
+                self.of_row[name] = find(place, {_ROW: row})
+        if self.detached:
+            self._row = ObjectState(row, with_generators=True)
+
+    def outdated(self) -> set[str]:
+        """Return the variables that may have missed a change by the writes, as in `d[k] = y` and `d[k] *= 2`."""
+        if self._row is None or self._row.has_changed():
+            return self.detached
+        return set()
+
+
+class LastIteration:
+    """Keeps the `variables` of an iteration until its batch ends, so that `--timeout` does not count the packing."""
+
+    def __init__(self, space: dict[str, Any], variables: Mapping[str, object], row: Sequence[object]) -> None:
+        self._variables = variables
+        self._row = row
+        self._writer = Writer(space)
+
+    def pack(self) -> tuple[LastPrivate, list[Bundle]]:
+        """Return the leftovers, and the bundles that wait. A value that cannot be pickled is left out."""
+        try:
+            return self._pack()
+        except Exception:  # for example, a thread still changes a value. The notebook then removes the names
+            return LastPrivate(), []
+
+    def _pack(self) -> tuple[LastPrivate, list[Bundle]]:
+        leftovers = LastPrivate()
+        waiting: list[Bundle] = []
+        in_row = parts_of({_ROW: self._row})
+        data_of_row = Parts(parts_in(self._row))
+        parts = {}
+        for name, value in self._variables.items():
+            if id(value) in in_row and (place := place_of(in_row[id(value)])):
+                leftovers.in_row[name] = place
+                continue
+            parts[name] = set(parts_of({name: value}))
+            if outermost([value], data_of_row.__contains__):
+                leftovers.detached.add(name)
+        for bundle in [bundle for names in connected(parts) for bundle in self._bundles(names)]:
+            if _returns(bundle):
+                leftovers.bundles.append(bundle)
+            else:
+                leftovers.waiting.append(_summary(bundle).with_bundle(bundle, len(waiting)))
+                waiting.append(bundle)
+        for cls in self._writer.classes:
+            classes.hand_over(cls)
+        return leftovers, waiting
+
+    def _bundles(self, names: list[str]) -> list[Bundle]:
+        """Return one bundle with those of the connected variables that can be pickled, or no bundle."""
+        with contextlib.suppress(Exception):  # the class of a value may raise any error
+            return [self._writer.bundle_of_values({name: self._variables[name] for name in names})]
+        if len(names) > 1:
+            picklable = [name for name in names if self._bundles([name])]
+            if 0 < len(picklable) < len(names):
+                return self._bundles(picklable)
+        return []
+
+
+def _returns(bundle: Bundle) -> bool:
+    return bundle.size < RETURNED_BYTES and not bundle.is_on_gpu
+
+
+def _summary(bundle: Bundle) -> WaitingSummary:
+    content = content_hash(bundle)
+    if bundle.is_on_gpu:
+        return WaitingSummary(bundle.names, Reason.ON_GPU, "on a GPU", content=content)
+    return WaitingSummary(bundle.names, Reason.LARGE, byte_size(bundle.size), content=content)

@@ -1,0 +1,373 @@
+"""The writes of a loop into the notebook's variables. An iteration records them, and the kernel replays them.
+
+A *write* is the text of a statement with *holes*, such as `grid[_0, _1] += _2`, followed by the values of its holes.
+The writes are appended to the row of their element. So a saved value needs no other record, also after the user has
+edited the cell or restarted the kernel. An ordered line is recorded like a write, with one hole for all its values.
+`_loops/` has the kernel's side, and explains the design.
+"""
+
+from __future__ import annotations
+
+import ast
+import copy
+import functools
+import os
+import sys
+from collections.abc import Iterator, MappingView, Sequence
+from dataclasses import dataclass
+from types import GeneratorType
+from typing import Any, NamedTuple
+
+from rustray._integrations.array_copies import may_yield_views
+from rustray._loops.read_only import ObjectState
+from rustray._loops.worker.aliases import EscapedObjects, Outside
+from rustray._loops.worker.file_order import LaterFiles
+from rustray._loops.worker.snapshots import (
+    ALL_LEVELS,
+    CONTAINERS,
+    DataCopier,
+    Snapshot,
+    has_only_scalars,
+    is_array_like,
+    is_scalar,
+    scalars,
+)
+from rustray._maps.worker.references import owns_memory
+from rustray._pickling.serialization.changes import is_constant
+from rustray._pickling.serialization.parts import is_plain_data
+from rustray._pickling.serialization.pickler import can_be_pickled
+from rustray._runtime.client.session import current
+from rustray._runtime.worker.channel import running
+
+WRITES_NAME = "__cell_writes__"
+NEW_WRITES_NAME = "__cell_new_writes__"
+"""The variables in the code of a `Body` for the `WriteLog` of the running element, and for their class."""
+KERNEL_NAME = "__kernel__"
+"""In the text of a write, the name of the kernel's `OrderedLines`."""
+_BEGIN = f"{KERNEL_NAME}.begin(_0, _1, _2)"
+"""The record at the start of a row whose objects have second names. `EscapedObjects.finish` returns its values."""
+_LATER_USES = f"{KERNEL_NAME}.add_later_uses(_0)"
+UNSENDABLE = (
+    "Line {0} runs in the notebook, and needs a value of type {1}, which a worker cannot send. Above that line, assign "
+    "the numbers or strings that it needs to variables, and use only these."
+)
+
+
+def part_name(number: int) -> str:
+    """Return the variable in which an ordered line finds a part that the worker has evaluated for it."""
+    return f"__cell_{number}__"
+
+
+def text_name(number: int) -> str:
+    """Return the variable that has the text of a write.
+
+    The code cannot contain the text itself. A string that names a variable counts as a use of it, as in
+    `df.query("a > @limit")`. The collected variable would then be sent, and resume would compare it.
+    """
+    return f"__cell_write_{number}__"
+
+
+class LoopRules(NamedTuple):
+    """What a worker checks and returns for a plain loop.
+
+    Attributes
+    ----------
+    returned
+        The variables of an iteration that the lines below the loop read.
+    has_own_figures
+        Whether an iteration may leave a figure open in the worker.
+    sets_seed
+        Whether the body or a helper seeds a random generator.
+    has_seed_option
+        Whether the cell has `--seed`.
+    ordered
+        The variables that only the kernel assigns or changes.
+    signature
+        A hash of what the ordered lines get from the workers, or "" if the loop has none.
+    private
+        The variables of `--private`.
+    originals
+        The variables of the `for` line whose objects the kernel keeps.
+    has_results
+        Whether the code shows any result of the loop. Otherwise a change is its purpose, and `--private` is no help.
+    """
+
+    returned: tuple[str, ...]
+    has_own_figures: bool
+    sets_seed: bool
+    has_seed_option: bool
+    ordered: tuple[str, ...] = ()
+    signature: str = ""
+    private: tuple[str, ...] = ()
+    originals: tuple[str, ...] = ()
+    has_results: bool = False
+
+
+@dataclass(frozen=True, eq=False)
+class Body:
+    """The statements of an element, after the kernel has replaced its writes by records.
+
+    Attributes
+    ----------
+    tree
+        The statements. They keep the line numbers of the cell.
+    texts
+        The text of each write, by its number in `text_name`.
+    collected
+        The notebook's variables that the writes change or call, such as a list or `plt`.
+    has_value
+        Whether the last expression is the value of the element.
+    form
+        What a saved row must have in common with this body, so that resume can replay it.
+    loop
+        None for `--map 'x in xs'`.
+    has_ordered_output
+        Whether the ordered lines may print or display. The output of the workers then follows the replay.
+    """
+
+    tree: ast.Module
+    texts: tuple[str, ...]
+    collected: tuple[str, ...]
+    has_value: bool
+    form: list[str]
+    loop: LoopRules | None = None
+    has_ordered_output: bool = False
+
+    @property
+    def written_names(self) -> list[str]:
+        if self.loop is None:
+            return sorted(self.collected)
+        return sorted({*self.collected, *self.loop.returned, *self.loop.ordered})
+
+    def variables(self) -> dict[str, object]:
+        """Return the global variables that the statements need."""
+        texts = {text_name(number): text for number, text in enumerate(self.texts)}
+        kind = _WritesWithOutput if self.has_ordered_output else WriteLog
+        return {NEW_WRITES_NAME: kind, **texts}
+
+
+def _is_self_contained(value: object) -> bool:
+    """Return whether only a reference to the value itself allows a change of its content."""
+    return has_only_scalars(value) if type(value) in CONTAINERS else owns_memory(value)
+
+
+def _recorded(value: object) -> object:
+    return value.recorded if type(value) is Snapshot else value
+
+
+class WriteLog(list[object]):
+    """The writes of one element, in one flat list. So a row of numbers needs no pickle of its own.
+
+    Attributes
+    ----------
+    inputs
+        The state of each mutable variable of the `for` line, at the start of the iteration.
+    globals_before
+        The global variables at the start of the iteration, if its code may assign them by their names as texts.
+    swallowed
+        The names of the `NameError`s that the body has caught.
+    folders
+        The working directory at each ordered line that may use files, with the number of that line.
+    refusal
+        After `finish`, why the records would differ from plain Python, or "".
+    """
+
+    _has_snapshots = False
+    _later_files: LaterFiles | None = None
+    inputs: Sequence[tuple[str, ObjectState]] = ()
+    globals_before: dict[str, object] | None = None
+    swallowed: Sequence[str | None] = ()
+    folders: Sequence[tuple[str, int]] = ()
+    refusal = ""
+    text = staticmethod(str)
+
+    @functools.cached_property
+    def handover(self) -> EscapedObjects:
+        """Most iterations hand over only numbers and strings, and never need this."""
+        return EscapedObjects()
+
+    @functools.cached_property
+    def _of_ordered_lines(self) -> list[tuple[int, dict[str, object]]]:
+        return []
+
+    @staticmethod
+    def used(value: Any) -> object:
+        """Return a copy of a value whose content the statement uses at once, such as an index or a plotted curve."""
+        if type(value) in scalars or (type(value) is tuple and has_only_scalars(value)):
+            return value
+        # Nobody can change the new array of `total += f(x)`. It has as few references as a new local object.
+        local = object()
+        if sys.getrefcount(value) == sys.getrefcount(local) and owns_memory(value):
+            return value
+        if isinstance(value, Iterator | MappingView):
+            value = list(value)  # type: ignore[arg-type]
+        return DataCopier().copy(value)
+
+    def operand(self, value: Any) -> object:
+        """Return the hole for the value of `+=`, `extend`, `update` or a slice, with any receiver."""
+        if type(value) in scalars:
+            return value
+        local = object()  # see `used`
+        if sys.getrefcount(value) == sys.getrefcount(local) and _is_self_contained(value):
+            return value
+        if isinstance(value, Iterator | MappingView):
+            value = list(value)  # type: ignore[arg-type]
+        return self._snapshot(value, ALL_LEVELS, may_keep=False)
+
+    def items(self, value: Any, is_into_dict: bool) -> object:
+        """Like `operand`, if the receiver is known to be a container. It keeps the items, so they need no snapshot."""
+        local = object()  # see `used`
+        if sys.getrefcount(value) == sys.getrefcount(local) and owns_memory(value):
+            return value
+        if isinstance(value, Iterator | MappingView):
+            value = list(value)  # type: ignore[arg-type]
+        if type(value) in CONTAINERS:
+            has_pairs = is_into_dict and not isinstance(value, dict)
+            if not has_pairs or {tuple}.issuperset(map(type, value)):
+                return copy.copy(value)
+        elif is_array_like(value) and not may_yield_views(value):
+            return copy.copy(value)
+        return self.operand(value)
+
+    def argument(self, value: object) -> object:
+        """Return the hole for `v[key].append(value)`. If the receiver is no container, a later change is refused."""
+        if type(value) in scalars:
+            return value
+        local = object()  # see `used`
+        if sys.getrefcount(value) == sys.getrefcount(local) and _is_self_contained(value):
+            return value
+        return self._snapshot(value, levels=0, may_keep=True)
+
+    def assign(self, is_into_container: bool, text: str, value: object, *keys: object) -> None:
+        """Record `v[key] = value`. The snapshot comes after the keys, whose code may still change the value."""
+        if type(value) not in scalars:
+            local = object()  # see `used`
+            is_fresh = sys.getrefcount(value) == sys.getrefcount(local) and _is_self_contained(value)
+            if not (is_fresh or is_into_container):
+                value = self._snapshot(value, ALL_LEVELS, may_keep=True)
+            elif not is_fresh and not is_scalar(value) and is_plain_data(value):
+                # After a failed write, the user may replace the container by an array, and replay the same rows.
+                value = self._snapshot(value, levels=1, may_keep=True)
+        self += (text, value, *keys)
+
+    def _snapshot(self, value: object, levels: int, *, may_keep: bool) -> object:
+        if is_scalar(value) or (type(value) is tuple and has_only_scalars(value)):
+            return value
+        self._has_snapshots = True
+        return Snapshot(value, levels, may_keep=may_keep)
+
+    def key(self, value: object) -> object:
+        """Like `used`, for an index that the statement may use as a key."""
+        if type(value) in scalars:
+            return value
+        value = self.used(value)
+        self.handover.add_keys(value, sys._getframe(1).f_lineno)
+        return value
+
+    def keys(self, value: object) -> object:
+        """Note a written value that may become a key, or that may have keys."""
+        if type(value) not in scalars and not is_scalar(value):
+            self.handover.add_keys(_recorded(value), sys._getframe(1).f_lineno)
+        return value
+
+    def kept(self, value: object, is_read: bool) -> object:
+        """Note a value that a write stores, and that later records may change. Ordered lines may also read it."""
+        if type(value) not in scalars:
+            self.handover.add(_recorded(value), is_read=is_read)
+        return value
+
+    def with_originals(self, items: Any) -> object:
+        """Note the list or dict of a comprehension. The kernel puts its own inputs and variables into it."""
+        parts = [*items, *items.values()] if type(items) is dict else items
+        if not scalars.issuperset(map(type, parts)):
+            self.handover.add_items(items)
+        return items
+
+    def pinned(self, value: object, private: Sequence[str]) -> object:
+        """Note a value that a write stores, and that may contain parts of the `private` objects."""
+        if type(value) not in scalars:
+            frame = sys._getframe(1)
+            self.handover.pin(_recorded(value), map(frame.f_globals.get, private), frame.f_lineno)
+        return value
+
+    def expose(self, live: Sequence[str]) -> None:
+        """The last record may change a `kept` value, and the iteration may still read the `live` variables."""
+        self.handover.expose(map(sys._getframe(1).f_globals.get, live))
+
+    def ordered(self, text: str, variables: Sequence[str], keys: Sequence[str], *parts: object) -> None:
+        """Record an ordered line, with the `variables` and the `parts` that it needs. It uses some as `keys`."""
+        frame = sys._getframe(1)
+        values = {name: frame.f_globals[name] for name in variables if name in frame.f_globals}
+        for number, part in enumerate(parts):
+            values[part_name(number)] = iter(list(part)) if type(part) is GeneratorType else part
+        for name in keys:
+            self.handover.add_keys(values.get(name), frame.f_lineno)
+        self.handover.add_line(values.values(), frame.f_lineno)
+        self += (text, values)
+        self._of_ordered_lines.append((frame.f_lineno, values))
+        self._mark_output()
+        if self._later_files is None:
+            self._later_files = LaterFiles()
+        self._later_files.add_line(frame.f_globals)
+
+    def unsendable_refusal(self) -> str:
+        """Return the refusal if an ordered line needs a value that cannot be pickled. Otherwise ""."""
+        for line, values in self._of_ordered_lines:
+            for value in values.values():
+                if not can_be_pickled(value):
+                    return UNSENDABLE.format(line, type(value).__name__)
+        return ""
+
+    def _mark_output(self) -> None:
+        """Do nothing, because these ordered lines show nothing between the prints of the worker."""
+
+    def input(self, value: object, is_key: bool) -> object:
+        """Note the value of a variable of the `for` line that ordered lines assign again."""
+        line = sys._getframe(1).f_lineno
+        self.handover.add_line([value], line)
+        if is_key:
+            self.handover.add_keys(value, line)
+        return value
+
+    def note_folder(self) -> None:
+        folder = os.getcwd()
+        if not self.folders or self.folders[-1][0] != folder:
+            self.folders = [*self.folders, (folder, sys._getframe(1).f_lineno)]
+
+    def watch_input(self, name: str, value: object) -> None:
+        if type(value) not in scalars and not (is_scalar(value) or is_constant(value)):
+            self.inputs = [*self.inputs, (name, ObjectState(value))]
+
+    def watch_globals(self) -> None:
+        self.globals_before = sys._getframe(1).f_globals.copy()
+
+    def note_handled(self) -> None:
+        if type(error := sys.exception()) is NameError:
+            self.swallowed = [*self.swallowed, error.name]
+
+    def finish(
+        self, returned: Sequence[str], space: dict[str, object], outside: Outside, element: object
+    ) -> None:
+        """Complete the records at the end of the element. `element` is its input."""
+        later_uses = self._later_files.finish() if self._later_files else None
+        if self._has_snapshots:
+            self[:] = [part.finish() if type(part) is Snapshot else part for part in self]
+        for name in returned:
+            if name in space:
+                self += (f"{name} = _0", space[name])
+        if "handover" in vars(self):
+            inputs = {name: state.value for name, state in self.inputs}
+            second_names = self.handover.finish(self, outside, inputs, element)
+            self.refusal = self.handover.refusal
+            if any(second_names):
+                self[:0] = _BEGIN, *second_names
+        if later_uses:  # first, because the wrong content of a file may let an ordered line fail
+            self[:0] = _LATER_USES, later_uses
+
+
+class _WritesWithOutput(WriteLog):
+    """The writes of a body with `has_ordered_output`."""
+
+    def _mark_output(self) -> None:
+        if (task := running.get()) is not None and task.is_in_order:
+            current().hooks.pass_ordered_line(task)

@@ -1,0 +1,251 @@
+"""Reads the inputs of a run in chunks, and leaves out those that have a saved value."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from rustray._base.errors import OptionError, RustRayError
+from rustray._integrations import class_name
+from rustray._maps.driver.inputs import CHUNK_BYTES, FIRST_INPUTS, MAX_CHUNK, InputChunk, Inputs
+from rustray._maps.driver.shared_inputs import note_owned_parts, note_shared_inputs, values_read_by
+from rustray._maps.driver.spec import RunSpec, Work
+from rustray._maps.random_numbers import SeededSnapshot, Splitter
+from rustray._maps.records import Advice, Chunk, KeptInputs, decode, placeholder_label, refs_in
+from rustray._maps.saved.driver import NothingSaved, SavedValues
+from rustray._maps.state import MapState
+from rustray._pickling.serialization.hooks import noted_code
+from rustray._pickling.serialization.snapshot import PackedSnapshot
+from rustray._runtime.client.objects import definitions_of
+from rustray._runtime.client.repeated_parts import Keep
+from rustray._runtime.client.session import Session
+
+AHEAD_BYTES = 256 << 20
+"""An iterator is read at most this far ahead, unless workers would be idle. Its items may not all fit into memory."""
+LOOP_AHEAD_BYTES = 64 << 20
+"""The same for the items of a loop's iterator, and for the saved values that a loop reuses."""
+CHECKED_INPUTS = 10_000
+"""So many inputs are searched for the names of files that were not sent to other machines."""
+LONG_RUN_S = 10.0
+NEEDS_LAPTOP = (
+    "This run still needs your laptop to send its remaining inputs. It pauses if the laptop sleeps."
+)
+NO_INPUTS = "The map has no inputs. If they are files of another machine, list them in a task."
+SAME_NUMBERS = (
+    "Several inputs, or the methods of their class, use the same random generator. So elements may draw the same "
+    "numbers. Use the generator in the mapped function, or give each input its own one, such as rng.spawn(n)."
+)
+OVERLAPPING_NUMBERS = (
+    "Async elements overlap, so their random numbers would depend on their timing. Create a generator in each element, "
+    "such as random.Random(x) for the input x."
+)
+
+
+def split(splitter: Splitter, taken: PackedSnapshot, name: str, *, is_async: bool) -> SeededSnapshot:
+    """Add the seeds to a snapshot. Raises OptionError if an async map uses a random generator."""
+    if taken.generators and is_async:
+        kind = class_name(type(taken.generators[0]))
+        raise OptionError(f"{name} uses a random generator ({kind}). {OVERLAPPING_NUMBERS}")
+    return splitter.split(taken)
+
+
+class Feeder:
+    """Sends the inputs of one run to its owner. `definitions` are the classes that the run's snapshot contains."""
+
+    def __init__(
+        self,
+        session: Session,
+        spec: RunSpec,
+        state: MapState,
+        *,
+        keep: Keep | None,
+        splitter: Splitter,
+        saved: SavedValues,
+        definitions: set[object],
+    ) -> None:
+        self._session = session
+        self._state = state
+        self._block = spec.map_options.block
+        self._is_async = spec.is_async
+        self._keep = keep
+        self._splitter = splitter
+        self._saved = saved
+        self._definitions = definitions
+        self._added: SeededSnapshot | None = None
+        self._inputs: Inputs | None = spec.inputs
+        self._unchecked: Work | None = spec.work  # until its variables are compared with the first inputs
+        # The encoded inputs of unfinished elements for which the results have only a description. A failure needs them.
+        self._large: dict[int, object] = {}
+        self._input_bytes = 0.0
+        self._small_ahead = 0  # see `_count_small_inputs`
+        self._frees_inputs = self._block and spec.layout.has_only_writes
+        self._read_bytes = 0
+        self._first_freed = math.inf  # from this index on, a loop keeps only the inputs of failed iterations
+        self._unsent: list[Chunk] = []
+        self.iterator_s = 0.0  # see `Inputs`
+        self.actors: set[bytes] = set()
+        """The ids of the actors whose handles are in the snapshot or in the inputs."""
+
+    def note_actors(self, refs: Iterable[Any]) -> None:
+        """Add the handles among the refs of a pickle, and the handles inside the values of these refs."""
+        entries = [ref._entry for ref in refs]
+        seen = set(entries)
+        for entry in entries:  # the list grows during the loop
+            entries += set(entry.contains) - seen
+            seen.update(entry.contains)
+            if self._session.actors.find(entry.id) is not None:
+                self.actors.add(entry.id)
+
+    def _next_count(self, inputs: Inputs) -> int:
+        """Return how many inputs to read now."""
+        largest = self._saved.chunk_size
+        is_read_lazily = inputs.expected is None or (inputs.total is None and self._block)
+        if not (is_read_lazily or self._frees_inputs):
+            return largest
+        state = self._state
+        ahead = max(state.report.space, self._small_ahead)
+        if inputs.expected is not None:
+            # Inputs with a length are sent early, so that the map survives a restart of the kernel.
+            ahead = max(ahead, inputs.expected + 1)
+        most_bytes = LOOP_AHEAD_BYTES if self._frees_inputs and inputs.expected is None else AHEAD_BYTES
+        ahead = min(ahead, int(most_bytes / (self._input_bytes + 1)))
+        # However large the inputs are, each worker needs some.
+        ahead = max(ahead, (state.report.window + 1) * inputs.group)
+        # Held elements, such as those that wait for a retry, do not keep the workers busy.
+        unfinished = inputs.count - state.done - len(state.errors) - state.report.held
+        if value_bytes := self._saved.value_bytes:
+            # A reused value is finished at once, but it needs its memory until it is written.
+            waiting = state.done - state.written if state.is_written_early else 0
+            if (unfinished + waiting) * value_bytes > LOOP_AHEAD_BYTES and unfinished:
+                return 0
+        # Each chunk costs a call, and ends a batch. So a loop waits until it has room for many inputs.
+        is_limited = inputs.expected is None or ahead < inputs.expected
+        is_refill = inputs.count >= self._small_ahead
+        if self._frees_inputs and is_limited and is_refill and ahead - unfinished < ahead // 4:
+            return 0
+        return min(largest, ahead - unfinished)
+
+    def _count_small_inputs(self, read: InputChunk) -> int:
+        """Return how many such inputs are read ahead in any case, so that the run can finish without its kernel.
+
+        A plain loop has no `break`, so it needs all inputs. The iterator of a map may be endless.
+        """
+        if not self._state.layout.loop or refs_in(read.items):  # a ref may stand for a value of any size
+            return 0
+        return min(MAX_CHUNK, int(CHUNK_BYTES / max(1.0, self._input_bytes)))
+
+    def feed(self, send: Callable[[Chunk], None], on_note: Callable[[], None]) -> bool:
+        """Send more inputs if the owner needs them. Return whether the next call may have more to send at once.
+
+        `on_note` is called if the look-up has added a note, so that the user sees it before the elements run.
+        """
+        inputs = self._inputs
+        state = self._state
+        if inputs is None:
+            return False
+        is_owner_remote = self._keep is not None
+        if is_owner_remote and inputs.count and state.elapsed_s >= LONG_RUN_S:
+            state.note(NEEDS_LAPTOP)
+        count = self._next_count(inputs)
+        if count <= 0:
+            self._send_unsent(send)
+            return False
+        first = inputs.count
+        with noted_code as definitions:
+            read = inputs.read(self._session, count, state.layout.name, self._keep)
+        self._check_first_inputs([*read.values[:FIRST_INPUTS], *inputs.originals])
+        self.iterator_s = inputs.iterator_s
+        may_name_files = first < CHECKED_INPUTS and read.source is None  # rows of tables are not searched
+        if may_name_files and (program := self._session.project.program) is not None:
+            program.check_inputs(read.values[: CHECKED_INPUTS - first])
+            program.check_absolute_paths(read.values[: CHECKED_INPUTS - first])
+        if inputs.repeats.found:
+            state.note(SAME_NUMBERS)
+        self._input_bytes = read.size / max(1, len(read.values))
+        self._small_ahead = self._count_small_inputs(read)
+        if inputs.total is None:
+            state.add_inputs(read.shown)
+            self._large |= {index: read.items[index - first] for index in read.unkept}
+        # This may add random generators, on which the look-up depends.
+        added = self._addition(definitions, read)
+        indices = range(first, inputs.count)
+        notes_before = len(state.notes)
+        chunk = self._saved.chunk(indices, read)
+        if len(state.notes) > notes_before:
+            on_note()
+        chunk.added = added
+        chunk.source = read.source
+        chunk.size = read.size
+        # The owner keeps all labels, and most labels are the inputs themselves.
+        if self._frees_inputs and self._read_bytes > CHUNK_BYTES:
+            self._first_freed = min(self._first_freed, first)
+            chunk.labels = list(map(placeholder_label, indices))
+        self._read_bytes += read.size
+        chunk.is_last = inputs.is_exhausted
+        if chunk.is_last:
+            self._saved.end_inputs()
+            self._inputs = None
+            state.withdraw_note(NEEDS_LAPTOP)
+            if inputs.names_last:
+                chunk.last_index = inputs.count - 1
+            if not inputs.count:
+                state.note(Advice(NO_INPUTS))
+        self._unsent.append(chunk)
+        # Sending each chunk at once would start the workers sooner. But a later chunk may show that the earlier values
+        # are outdated, and its ResumeError must come before any element has run and written its files. So the chunks
+        # wait for the last one. Only an iterator and a large loop cannot wait, because they may not fit into memory.
+        if chunk.is_last or inputs.total is None or not self._saved.may_refuse:
+            self._send_unsent(send)
+        return not chunk.is_last
+
+    def _send_unsent(self, send: Callable[[Chunk], None]) -> None:
+        while self._unsent:
+            send(self._unsent.pop(0))
+
+    def _check_first_inputs(self, values: list[object]) -> None:
+        if (work := self._unchecked) is not None:
+            self._unchecked = None
+            if (program := self._session.project.program) is not None:
+                program.check_absolute_paths(values_read_by(work.subject, work.cell))
+            note_shared_inputs(values, subject=work.subject, cell=work.cell)
+            # The worker of a plain cell compares its variables itself.
+            if self._state.layout.kind.has_several_tasks:
+                note_owned_parts(subject=work.subject, cell=work.cell)
+
+    def _addition(self, definitions: set[object], read: InputChunk) -> SeededSnapshot | None:
+        """Return a snapshot for the code of local modules in all inputs so far, such as their classes, or None."""
+        if not read.is_plain:
+            refs = refs_in(read.items)
+            self.note_actors(refs)
+            for ref in refs:
+                definitions.update(definitions_of(ref))
+        if not definitions <= self._definitions:
+            self._definitions |= definitions
+            taken = self._session.code.take(
+                list(self._definitions), "the code in the inputs", keep=self._keep
+            )
+            self._added = split(self._splitter, taken, self._state.layout.name, is_async=self._is_async)
+        return self._added
+
+    def release(self, indices: Sequence[int]) -> None:
+        """Drop the large inputs of ended elements. The results keep the input of a failed element."""
+        state = self._state
+        if indices and indices[0] >= self._first_freed:
+            state.forget_inputs(indices)
+        if not self._large:
+            return
+        for index in indices:
+            item = self._large.pop(index, None)
+            if item is not None and index in state.errors and isinstance(state.inputs, KeptInputs):
+                with contextlib.suppress(RustRayError):  # the element has failed with this error
+                    state.keep_input(index, decode(item))
+
+    def close(self) -> None:
+        """Free the inputs and the variables. The traceback of an error or a stop in `feed` keeps this object alive."""
+        self._inputs = self._added = self._unchecked = None
+        self._state.withdraw_note(NEEDS_LAPTOP)
+        self._saved = NothingSaved()
+        self._large = {}
+        self._unsent = []

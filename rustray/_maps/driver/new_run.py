@@ -1,0 +1,71 @@
+"""Builds the run of a map. `rustray.map` and `%%remote --map` both end here."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+
+from rustray._base.model.options import TaskOptions
+from rustray._integrations.ipykernel import kernel_shell
+from rustray._maps.driver.card import MapCard
+from rustray._maps.driver.inputs import Inputs
+from rustray._maps.driver.options import MapOptions
+from rustray._maps.driver.run import MapRun
+from rustray._maps.driver.spec import IN_DRIVER, RunSpec, Work
+from rustray._maps.random_numbers import Repeat, RepeatedElement
+from rustray._maps.records import Layout
+from rustray._runtime.client.session import Session
+
+
+def new_run(
+    session: Session,
+    work: Work,
+    inputs: Inputs,
+    layout: Layout,
+    *,
+    options: TaskOptions,
+    map_options: MapOptions,
+    is_async: bool,
+    repeat: Repeat | None,
+    repeated: RepeatedElement | None,
+    has_inner_loop: bool = False,
+    quiet_s: float = 0.0,
+    starting: Callable[[Layout], AbstractContextManager[MapCard | None]] = lambda _layout: nullcontext(),
+) -> MapRun:
+    """Choose the owner, check for a duplicate, and take the snapshot. No element runs before `MapRun.run`.
+
+    `starting` is entered around the snapshot, and only if the run is not refused as a duplicate. It may give the run
+    its card. `layout` is what the card shows, without the fields that follow from the inputs and the options.
+    `RunSpec` and `MapRun` describe the other parameters.
+
+    Raises
+    ------
+    OptionError, ResumeError, SerializationError
+    """
+    site = IN_DRIVER
+    identity = None
+    if work.cell is not None or (kernel_shell() is not None and not session.is_worker):
+        from rustray._cells.duplicates import check_duplicates, map_identity
+        from rustray._cells.map_owner import in_cell_server
+
+        if repeated is None:
+            identity = map_identity(options.name, work, map_options.seed)
+            check_duplicates(session, identity, inputs, is_blocking=map_options.block)
+        site = in_cell_server(session)
+    layout = layout._replace(
+        keeps_errors=map_options.errors == "keep", expected=inputs.expected, batch_size=map_options.batch_size
+    )
+    spec = RunSpec(
+        work,
+        inputs,
+        layout,
+        options,
+        map_options,
+        is_async=is_async,
+        repeat=repeat,
+        repeated=repeated,
+        identity=identity,
+        has_inner_loop=has_inner_loop,
+    )
+    with starting(layout) as card:
+        return MapRun(session, spec, site, card=card, quiet_s=quiet_s)

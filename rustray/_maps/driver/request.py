@@ -1,0 +1,155 @@
+"""Turns a `RunSpec` into the request for the owner: takes the snapshot, and opens the saved values."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import sys
+from typing import NamedTuple
+
+from rustray._base.errors import OptionError
+from rustray._base.errors.file_names import cell_names
+from rustray._base.model.options import TaskOptions
+from rustray._maps.driver.cpu_share import threads_of_share
+from rustray._maps.driver.feeder import OVERLAPPING_NUMBERS, Feeder, split
+from rustray._maps.driver.spec import OwnerSite, RunSpec
+from rustray._maps.limits import ASYNC_CONCURRENCY, CallRules
+from rustray._maps.random_numbers import Splitter
+from rustray._maps.records import MapRequest
+from rustray._maps.saved.driver import SavedValues, open_saved_values
+from rustray._maps.state import MapState
+from rustray._maps.worker.batch import BatchRunner
+from rustray._pickling.serialization import serialize_code
+from rustray._pickling.serialization.snapshot import PackedSnapshot
+from rustray._runtime.client.class_cache import LARGE_CODE_BYTES
+from rustray._runtime.client.functions import LimitedCalls
+from rustray._runtime.client.program_identity import this_program
+from rustray._runtime.client.scheduling_classes import (
+    changed_process_context,
+    class_environment,
+)
+from rustray._runtime.client.session import Session
+from rustray._runtime.client.setup_steps import key_for_new_workers, with_setup
+from rustray._runtime.console.cells import program_name
+
+
+def _is_small(taken: PackedSnapshot) -> bool:
+    """Return whether a snapshot can go with each batch.
+
+    Workers keep it, so it must contain no refs and no `per_worker` values.
+    """
+    return len(taken.packed.pickle) < LARGE_CODE_BYTES and not (taken.packed.refs or taken.recipes)
+
+
+def _async_options(name: str, options: TaskOptions, seed: int | None) -> TaskOptions:
+    """Add the default concurrency of an async map. Refuse the options that cannot work if elements overlap."""
+    if seed is not None:
+        raise OptionError(f"{name} cannot use the option seed. {OVERLAPPING_NUMBERS}")
+    if options.max_calls:
+        raise OptionError(
+            f"{name} cannot use max_calls, because async elements share their worker. Remove it."
+        )
+    return dataclasses.replace(options, max_concurrency=options.max_concurrency or ASYNC_CONCURRENCY)
+
+
+def _listed_program(session: Session) -> str:
+    """Return the name of this script or notebook for the list of runs, or "" for a map inside a task."""
+    if session.is_worker:
+        return ""
+    return os.path.basename(this_program().file) or program_name()
+
+
+class PreparedRun(NamedTuple):
+    """What `MapRun` needs."""
+
+    request: MapRequest
+    feeder: Feeder
+    splitter: Splitter
+    saved: SavedValues
+
+
+def prepare(
+    session: Session, spec: RunSpec, site: OwnerSite, state: MapState, *, id: str, has_neighbours: bool
+) -> PreparedRun:
+    """Take the snapshot, open the saved values, and pickle the function of the tasks. Nothing is sent yet.
+
+    `has_neighbours` means that other maps of this driver are running.
+
+    Raises
+    ------
+    OptionError, ResumeError, SerializationError
+    """
+    work, layout, map_options = spec.work, spec.layout, spec.map_options
+    options = spec.options
+    if spec.is_async:
+        options = _async_options(layout.name, options, map_options.seed)
+    environment = class_environment(session, options.runtime_env, site.is_detached)
+    title = "variables of the cell" if work.cell else f"function {layout.name}"
+    taken = session.code.take(work.shared, title, cell=work.cell, keep=site.keep)
+    splitter = Splitter(map_options.block, work.continues_generators, spec.repeated, work.loop_seeds)
+    split(splitter, taken, layout.name, is_async=spec.is_async)  # the fingerprint needs the seeds
+    rules = CallRules(spec.is_async, map_options.max_rate, map_options.retry_delay)
+    process_context = changed_process_context(session)
+    saving = open_saved_values(
+        session,
+        spec,
+        site,
+        state,
+        run_id=id,
+        splitter=splitter,
+        environment=environment,
+        process_context=process_context,
+        calls_service=rules.calls_service,
+    )
+    if saving.needs_new_workers:
+        env, env_key = environment
+        environment = env, key_for_new_workers(env_key)
+
+    shared = splitter.split(taken)  # resume may have replaced the seeds since the snapshot
+    goes_with_batches = _is_small(taken) and layout.kind.has_several_tasks and not spec.is_async
+    runner = BatchRunner(
+        id=id if has_neighbours else (work.content or b"").hex(),
+        name=layout.name,
+        shared=None if goes_with_batches else shared,
+        build=work.build,
+        cell=work.cell,
+        settings=dict(work.subject.settings),
+        seed=map_options.seed,
+        with_torch="torch" in sys.modules,
+        kind=layout.kind,
+        is_cached=options.cache,
+        has_rate=rules.max_rate is not None,
+        is_copy=saving.is_copy,
+        is_loop=bool(layout.loop),
+        threads=threads_of_share(session, options),
+    )
+    function = LimitedCalls(runner, options.max_calls) if options.max_calls else runner
+    request = MapRequest(
+        id,
+        layout,
+        with_setup(session, serialize_code(function, title), site.keep),
+        options,
+        work.content,
+        environment,
+        process_context=process_context,
+        cell_names=dict(cell_names),
+        destination=saving.destination,
+        observer=session.tasks.observer,
+        recipes=taken.recipes,
+        rules=rules,
+        keeps_stored=state.keeps_stored,
+        program=_listed_program(session),
+        shared=shared if goes_with_batches else None,
+        identity=spec.identity,
+    )
+    feeder = Feeder(
+        session,
+        spec,
+        state,
+        keep=site.keep,
+        splitter=splitter,
+        saved=saving.values,
+        definitions=set(taken.classes),
+    )
+    feeder.note_actors(taken.packed.refs)
+    return PreparedRun(request, feeder, splitter, saving.values)

@@ -1,0 +1,73 @@
+"""Refuses a plain loop whose iterations use one file in a way that needs their order.
+
+Only two patterns are refused, because many overwrites are harmless: a file with the progress, or a download that the
+first iteration of each worker makes. `overwrites` has a note for these.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+
+from rustray._maps.records import Refusal
+from rustray._runtime.fingerprints.files.element_files import FileWrites
+
+LOST_ROWS = (
+    "One iteration has started the file {} anew, and another worker has appended to it, so it may have lost rows. "
+    "Append the rows to a list, and write the file below the loop."
+)
+SCRATCH_FILE = (
+    "Most iterations write the file {} and then read it, so they may get each other's content. Give each iteration "
+    "its own file, for example in a tempfile.TemporaryDirectory()."
+)
+OTHER_ORDER = (
+    "Several iterations have appended to the file {}, so its rows may have another order than in a plain loop. If the "
+    "order matters, append the rows to a list, and write the file below the loop."
+)
+
+
+class SharedFiles:
+    """The files that the computed iterations of one loop have written. With `is_serial`, they never overlap."""
+
+    def __init__(self, *, is_serial: bool) -> None:
+        self._is_serial = is_serial
+        # The workers, by path.
+        self._truncating: dict[str, set[str]] = defaultdict(set)
+        self._appending: dict[str, set[str]] = defaultdict(set)
+        # The numbers of iterations, by path.
+        self._appends: Counter[str] = Counter()
+        self._read_backs: Counter[str] = Counter()
+        self._most_read_back = ""
+        self._with_lost_rows = ""
+
+    def add(self, worker: str, writes: FileWrites) -> None:
+        """Record one iteration."""
+        for path in writes.truncated:
+            self._truncating[path].add(worker)
+        for path in writes.appended:
+            self._appending[path].add(worker)
+            self._appends[path] += 1
+        for path in (*writes.truncated, *writes.appended):
+            has_both = path in self._truncating and path in self._appending
+            if has_both and len(self._truncating[path] | self._appending[path]) > 1:
+                self._with_lost_rows = path
+        for path in writes.read_back:
+            self._read_backs[path] += 1
+            if self._read_backs[path] > self._read_backs[self._most_read_back]:
+                self._most_read_back = path
+
+    def refusal(self, iterations: float) -> Refusal | None:
+        """Judge a loop that computes this many iterations. The number is infinite while it is unknown."""
+        if self._with_lost_rows:
+            return Refusal(LOST_ROWS.format(self._with_lost_rows))
+        is_scratch_file = self._read_backs[self._most_read_back] > max(1, iterations / 2)
+        # A file such as f"{os.getpid()}.tmp" belongs to one worker.
+        if is_scratch_file and not self._is_serial and len(self._truncating[self._most_read_back]) > 1:
+            return Refusal(SCRATCH_FILE.format(self._most_read_back))
+        return None
+
+    def note(self) -> str | None:
+        """Return the note for a loop that has ended without a refusal."""
+        for path, count in self._appends.items():
+            if count > 1:
+                return OTHER_ORDER.format(path)
+        return None

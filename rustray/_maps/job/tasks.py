@@ -1,0 +1,507 @@
+"""The tasks of one map: submits batches, and turns the notices and results of their tasks into events."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import pickle
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from rustray._base.errors import (
+    InfeasibleError,
+    OutOfMemoryError,
+    RuntimeEnvSetupError,
+    RustRayError,
+    TaskTimeoutError,
+)
+from rustray._base.errors.error_packing import pack_system_error, read_summary, unpack_error
+from rustray._base.model.ids import task_id
+from rustray._base.model.options import TaskOptions
+from rustray._base.model.resources import GPU_JOB, YES
+from rustray._base.wire.messages.queries import FindLargerMemory
+from rustray._base.wire.messages.tasks import CallBegun, CodeEnded, MapLoaded, Notice, Stall
+from rustray._maps.job import events
+from rustray._maps.job.iteration_notices import IterationNotices
+from rustray._maps.job.lost_jobs import LostJobs
+from rustray._maps.limits import line_pause_s
+from rustray._maps.plan import Batch, OutOfMemory
+from rustray._maps.records import (
+    KEPT_RESULT_BYTES,
+    Chunk,
+    Elements,
+    MapRequest,
+    Outcome,
+    Piece,
+    RunningElement,
+    Status,
+    items_text,
+)
+from rustray._pickling.serialization import serialize
+from rustray._runtime.client.cancellation import Stop, Stopped, finish_cell_stop, finish_stop
+from rustray._runtime.client.objects import (
+    ObjectRef,
+    error_of,
+    fetch,
+    is_inline,
+    task_of,
+    value_of,
+    when_ready,
+)
+from rustray._runtime.client.records import INLINE_LIMIT, Sink, Target, Task
+from rustray._runtime.client.scheduling_classes import key_of, scheduling_class
+from rustray._runtime.client.session import Session
+from rustray._runtime.client.tasks import TaskTemplate, includes_error
+
+OVERDUE_PAUSES = 2.5
+"""If a worker does not report the line of a long element for this many of its pauses, the job asks its node."""
+STORED_BYTES = 2048
+"""The smallest outcome that moves to the object store. A smaller one needs less memory than its entry there."""
+OLDEST = 3
+"""The number of tasks that `rustray.explain` describes."""
+
+PendingEvent = Callable[[], events.Event]
+"""A function that creates an event when the job's thread calls it.
+
+Creating the event may read an outcome from the object store, and the thread that receives messages must not wait.
+"""
+
+
+@dataclass(eq=False)
+class _SentBatch:
+    """The task of a submitted batch. `task` is None if it has ended at once.
+
+    `line` is the line of code at which its long element is. The worker has reported it at the monotonic time `line_at`.
+    """
+
+    task: Task | None
+    refs: list[ObjectRef]
+    line: str = ""
+    line_at: float = field(default_factory=time.monotonic)
+
+
+@dataclass
+class Activity:
+    """What a map is running at one moment.
+
+    Attributes
+    ----------
+    elements
+        The elements that are known to run: the only element of a batch, or one that was reported as long.
+    calls_s
+        The seconds of these elements, without loading the function. Workers that still load it are left out.
+    batches
+        The number of running batches on each node.
+    workers
+        The number of workers that have a batch.
+    """
+
+    elements: list[RunningElement] = field(default_factory=list)
+    calls_s: list[float] = field(default_factory=list)
+    batches: Counter[Any] = field(default_factory=Counter)
+    workers: int = 0
+
+
+class BatchTasks:
+    """The submitted tasks of one map, one for each batch. Only the job's thread calls the public methods.
+
+    Parameters
+    ----------
+    output
+        Receives the output of the elements.
+    post
+        Queues an event for the job's thread. Any thread may call it.
+    keeps
+        Whether the job keeps all results for a restarted kernel. Then stored outcomes stay in the object store.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        request: MapRequest,
+        output: Sink,
+        post: Callable[[PendingEvent], None],
+        keeps: bool,
+    ) -> None:
+        self._session = session
+        self._request = request
+        self._output = output
+        self._iterations = IterationNotices(output) if request.is_in_order else None
+        self._post = post
+        self._keeps = keeps
+        self._sent: dict[Batch[Chunk], _SentBatch] = {}
+        self._fetching: dict[Batch[Chunk], PendingEvent] = {}
+        """The batches that have ended, while their outcomes are copied from other machines."""
+        self._waiting: ObjectRef | None = None
+        """`Piece.waiting`, between the answer of the last batch and its delivery."""
+        self._result_bytes = 0
+        self._ended_retries = 0
+        self._has_code_ended = False
+        self.lost_jobs = LostJobs(session.requests.query_soon)
+        self._loaded_at: dict[int, float] = {}  # by `_worker_of`
+        self._prepare()
+
+    def _prepare(self) -> None:
+        self._target = self._scheduling_class(self._request.options, self._request.content)
+        if not self._request.layout.kind.has_several_tasks:
+            self._session.backend.use_last_worker(self._target)
+
+    def _on_larger_node(self, memory: int) -> Target:
+        """Return the scheduling class of the elements that have run out of memory."""
+        request = self._request
+        selector = dict(request.options.label_selector)
+        if not request.options.num_gpus:
+            selector[GPU_JOB] = f"!{YES}"
+        options = dataclasses.replace(request.options, memory=memory, label_selector=selector)
+        # With the same key, the scheduler would expect all other elements to be as large.
+        return self._scheduling_class(options, key_of(b"large" + (request.content or request.code.pickle)))
+
+    def _scheduling_class(self, options: TaskOptions, content: bytes | None) -> Target:
+        request = self._request
+        return scheduling_class(
+            self._session,
+            request.code,
+            request.layout.name,
+            options,
+            content=content,
+            environment=request.environment,
+            changes=request.process_context,
+            is_batch=True,
+            recipes=request.recipes,
+        )
+
+    def submit(self, action: events.Submit) -> list[ObjectRef]:
+        """Start the task of a batch, and return its refs. The first is the outcome, and the second shows an error."""
+        request = self._request
+        layout = request.layout
+        batch = action.batch
+        template = TaskTemplate(
+            returns=layout.kind.result_count(self._session.backend.is_native),
+            retries=self._task_retries(batch),
+            timeout=request.options.timeout,
+            output=partial(self._on_notice, batch),
+            observer=request.observer,
+        )
+        if self._iterations is not None:
+            self._iterations.on_submit(batch)
+        arguments = self._elements(action), batch.chunk.source
+        refs: list[ObjectRef] = self._send(batch, template, arguments)
+        task = task_of(refs[1])
+        self._sent[batch] = _SentBatch(task, refs)
+        if task is not None:
+            task.input = self.input_text(batch.chunk, batch.start, batch.stop)
+            task.is_element = batch.is_alone and layout.kind.has_several_tasks
+        when_ready(refs[1], partial(self._fetch, batch, refs[0]))
+        return refs
+
+    def _send(self, batch: Batch[Chunk], template: TaskTemplate, arguments: tuple[object, ...]) -> Any:
+        target = self._target
+        if batch.larger_memory:
+            target = self._on_larger_node(batch.larger_memory)
+        return self._session.tasks.submit(target, template, arguments, {})
+
+    def _task_retries(self, batch: Batch[Chunk]) -> int:
+        """Return how often the task may repeat itself after a crash. -1 means no limit."""
+        # The plan divides a larger batch instead, to find the element that crashes.
+        if not batch.is_alone or self._request.rules.core_retries_crashes:
+            return 0
+        options = self._request.options
+        # Ray also uses the retries of a finished task, to compute its lost results again. A cell must not run twice.
+        is_cell_on_engine = not (
+            self._request.layout.kind.has_several_tasks or self._session.backend.is_native
+        )
+        if is_cell_on_engine and not options.has_explicit_retries:
+            return 0
+        return max(-1, options.max_retries - batch.retries)
+
+    def _elements(self, action: events.Submit) -> Elements | bytes:
+        """Return the argument of a batch's task, already pickled if the inputs are simple values."""
+        batch = action.batch
+        chunk = batch.chunk
+        elements = Elements(
+            map=self._request.id,
+            indices=chunk.indices[batch.start : batch.stop],
+            items=chunk.items[batch.start : batch.stop],
+            is_plain=chunk.is_plain,
+            added=chunk.added,
+            seconds=batch.seconds,
+            is_trial=action.is_trial,
+            batch_size=self._request.layout.batch_size,
+            shared=self._request.shared,
+            ends_loop=chunk.indices[batch.stop - 1] == chunk.last_index,
+            is_in_order=self._request.is_in_order,
+        )
+        if chunk.is_plain and chunk.added is None:
+            # Without refs and code, the standard pickler is enough. It takes a tenth of the time.
+            return pickle.dumps(elements, 5)
+        return elements
+
+    def input_text(self, chunk: Chunk, start: int, stop: int) -> str:
+        """Return a short text that names some inputs of a chunk, for errors and the dashboard."""
+        if not self._request.layout.kind.shows_elements:
+            return ""
+        if chunk.source is None:
+            return items_text(chunk.items[start:stop])
+        return f"element {items_text(chunk.indices[start:stop])}"
+
+    def stop(self, unfinished: int) -> Stopped:
+        """Stop all tasks. Return what has happened to the `unfinished` elements."""
+        tasks = [sent.task for sent in self._sent.values() if sent.task is not None]
+        stop = Stop(self._session, tasks)
+        if self._request.layout.kind.has_several_tasks:
+            stopped = finish_stop(stop, time.monotonic())
+        else:
+            stopped = finish_cell_stop(stop, lambda: self._has_code_ended)
+        # A stop keeps finished elements. So the job must also read the outcomes that are still being copied.
+        with self._session.objects.lock:
+            for batch in list(self._fetching):
+                self._on_fetched(batch)
+        # Only one element of each batch was running.
+        started = stopped.interrupted + stopped.killed + stopped.left
+        return dataclasses.replace(stopped, dropped=max(0, unfinished - started))
+
+    def stored(self, delivery: events.DeliverElements) -> Piece:
+        """Return the piece of a delivery. Its values move to the object store if a background map has many results."""
+        piece = delivery.piece
+        if delivery.outcome.leftovers is not None:
+            piece = piece._replace(waiting=self._waiting)
+        size = delivery.outcome.size
+        self._result_bytes += size
+        is_full = self._request.keeps_stored and self._result_bytes >= KEPT_RESULT_BYTES
+        if (
+            is_full
+            and size >= STORED_BYTES
+            and piece.outcome is delivery.outcome
+            and self._session.backend.is_native
+        ):
+            with contextlib.suppress(RustRayError):  # if the store is full, the values stay in memory
+                packed = serialize(delivery.outcome, "the results of a map")
+                return piece._replace(outcome=self._session.writer.put_pickled(packed, in_store=True))
+        return piece
+
+    def close(self) -> None:
+        """Release the inputs and the shared variables, because failed tasks and the cell server keep this object."""
+        self._ended_retries = self.retries
+        self._sent.clear()
+        self._waiting = None
+        self._release_workers()
+        del self._request
+
+    def _release_workers(self) -> None:
+        self.set_backlog(calls=0, call_s=0.0, workers=0)
+        del self._target
+
+    # -- running tasks ---------------------------------------------------------------------------------
+
+    @property
+    def retries(self) -> int:
+        """How often tasks have repeated themselves after the loss of a worker. The core counts all other retries."""
+        return self._ended_retries + sum(sent.task.attempt - 1 for sent in self._sent.values() if sent.task)
+
+    def activity(self) -> Activity:
+        """Return what is running now."""
+        activity = Activity()
+        runners = set()
+        offered = 0
+        with self._session.objects.lock:
+            for batch, sent in self._sent.items():
+                task = sent.task
+                if task is not None and task.lost_in_job and not task.ended:
+                    self.lost_jobs.add(task.lost_in_job, time.monotonic())
+                if task is None or task.sent_to is None:
+                    continue
+                offered += 1
+                runners.add(id(task.sent_to))
+                seconds = self._run_s(batch, task)
+                if seconds is None:
+                    continue
+                activity.batches[getattr(task.sent_to, "node", 0)] += 1  # an engine does not name the node
+                if (element := _running_element(batch)) is not None:
+                    silent_s = min(seconds, time.monotonic() - sent.line_at)
+                    is_overdue = silent_s > OVERDUE_PAUSES * line_pause_s(seconds - silent_s)
+                    # A query for each async element would slow down a worker that is already late.
+                    if is_overdue and not self._request.rules.is_async:
+                        sent.line = self._session.describer.line_of(task) or sent.line
+                    attempt = batch.retries + task.attempt
+                    activity.elements.append(RunningElement(element, seconds, sent.line, attempt))
+                    if (loaded_at := self._loaded_at.get(_worker_of(task))) is not None:
+                        activity.calls_s.append(min(seconds, time.monotonic() - loaded_at))
+        # On an engine, all tasks have the same runner, and they report their start only after a while.
+        in_slots = min(offered, self._slots())
+        activity.workers = max(activity.batches.total(), len(runners), in_slots)
+        return activity
+
+    def occupied_slots(self) -> int:
+        """Estimate how many workers have a batch. Unlike `activity`, this does not look at each batch."""
+        return min(len(self._sent), self._slots())
+
+    def set_backlog(self, calls: int, call_s: float, workers: int) -> None:
+        """Notify the backend of the work that is not submitted yet: see `Backend.set_backlog`."""
+        self._session.backend.set_backlog(self._target, calls, call_s, workers)
+
+    def _slots(self) -> int:
+        return self._session.backend.slots(self._target)
+
+    def _run_s(self, batch: Batch[Chunk], task: Task) -> float | None:
+        assert task.sent_to is not None
+        return task.sent_to.run_s(task)
+
+    def oldest(self) -> list[tuple[str, int | None]]:
+        """Return the ids of the oldest tasks, each with the index of its running element if that is known."""
+        return [
+            (task_id(self._session.client, sent.task.number), _running_element(batch))
+            for batch, sent in islice(self._sent.items(), OLDEST)
+            if sent.task is not None
+        ]
+
+    # -- events ----------------------------------------------------------------------------------------
+
+    def _on_notice(self, batch: Batch[Chunk], notice: Notice, name: str, task: Task | None) -> None:
+        """Turn a notice of a running task into an event, or pass it on as output.
+
+        The thread that receives messages calls this.
+        """
+        if self._iterations is not None:
+            self._iterations.on_notice(batch, notice, task)
+        if isinstance(notice, CodeEnded):
+            self._has_code_ended = True
+            if task is not None:
+                # A second run would repeat the cell's side effects, and could give other values than the notebook has
+                # received. Without retries, the task also leaves no lineage for its lost results.
+                task.retries = 0
+        if isinstance(notice, Stall):
+            self._post(partial(self._stalled, batch, notice))
+        elif isinstance(notice, MapLoaded):
+            if not self._loaded_at:
+                self._post(events.FirstElementBegun)
+            self._loaded_at.setdefault(_worker_of(task), time.monotonic())
+        elif isinstance(notice, CallBegun):
+            self._post(partial(events.BatchBegun, batch))
+        else:
+            self._output(notice, name, task)
+
+    def _fetch(self, batch: Batch[Chunk], outcome: ObjectRef[Outcome]) -> None:
+        """Copy the outcome of an ended task to this machine in the background, and then post its event.
+
+        Any thread may call this. If the job's thread waited for each outcome, a slow link would limit the map.
+        """
+        self._fetching[batch] = partial(self._ended, batch)
+        fetch(outcome, partial(self._on_fetched, batch))
+
+    def _on_fetched(self, batch: Batch[Chunk]) -> None:
+        with self._session.objects.lock:
+            if (event := self._fetching.pop(batch, None)) is not None:
+                self._post(event)
+
+    def _stalled(self, batch: Batch[Chunk], stall: Stall) -> events.Event:
+        if (sent := self._sent.get(batch)) is not None:
+            sent.line = stall.line
+            sent.line_at = time.monotonic()
+        before = None
+        if stall.before is not None:
+            before = pickle.loads(stall.before)
+        return events.BatchStalled(batch, stall.position, before)
+
+    def _ended(self, batch: Batch[Chunk]) -> events.Event:
+        """Return the event for a batch whose task has ended, with or without an outcome."""
+        sent = self._sent.pop(batch)
+        if self._iterations is not None:
+            self._iterations.check_attempt(batch, sent.task)
+        if sent.task is not None:
+            self._ended_retries += sent.task.attempt - 1
+            # The plan repeats a larger batch. A single element has either run again, or has failed.
+            if sent.task.lost_in_job and (sent.task.attempt > 1 or not batch.is_alone):
+                self.lost_jobs.add(sent.task.lost_in_job, time.monotonic())
+        ref = sent.refs[0]
+        error = error_of(sent.refs[1])
+        is_cancelled = error is not None and read_summary(error).cancelled
+        outcome = _read_outcome(ref)
+        if isinstance(outcome, bytes):
+            if is_cancelled:
+                return events.StopRequested(Status.STOPPED)
+            if stop := stop_at_session_end(self._session):
+                return stop
+            if self._request.layout.kind.has_several_tasks and _is_setup_error(outcome):
+                return events.BatchSetupFailed(batch, outcome)
+            return self._lost(batch, outcome, sent.task)
+        if sent.task is not None:
+            self._report_errors(sent.task, batch, outcome)
+        if error is None and outcome.leftovers is not None and outcome.leftovers.waiting:
+            self._waiting = sent.refs[1]
+        answer = events.BatchAnswered(batch, outcome, error, is_cancelled)
+        if error is not None and not is_cancelled:
+            answer.is_retryable = includes_error(self._request.options.retry_exceptions, error)
+        if not is_inline(ref) and (self._keeps or outcome.size >= INLINE_LIMIT):
+            answer.ref = ref
+        return answer
+
+    def _lost(self, batch: Batch[Chunk], packed: bytes, task: Task | None) -> events.Event:
+        """Return the event for a task that has ended with the error `packed`, and without an outcome."""
+        is_retryable = includes_error(self._request.options.retry_exceptions, packed)
+        lost = events.BatchLost(batch, packed, is_crash=False, is_retryable=is_retryable)
+        # An exception of the user's code is not a crash, and unpickling it may import the user's modules.
+        if not read_summary(packed).function_name:
+            error = unpack_error(packed)
+            if isinstance(error, TaskTimeoutError):
+                lost.overdue = error.element
+            else:
+                lost.is_crash = True
+            lost.is_infeasible = isinstance(error, InfeasibleError)
+            if isinstance(error, OutOfMemoryError) and task is not None and task.is_element and task.lost_on:
+                lost.out_of_memory = OutOfMemory(packed, self._larger_memory(task))
+        return lost
+
+    def _larger_memory(self, task: Task) -> int:
+        """Return the option `memory` that would move a task to a larger node, or 0 if there is none."""
+        try:
+            return self._session.requests.query(FindLargerMemory(task.target.key, task.lost_on))
+        except RustRayError:  # the loss of the head must not end the map
+            return 0
+
+    def _report_errors(self, task: Task, batch: Batch[Chunk], outcome: Outcome) -> None:
+        """Report the failed elements of a batch to the dashboard, which would otherwise see only a successful task."""
+        for offset, error in outcome.errors.items():
+            position = batch.first + offset
+            text = self.input_text(batch.chunk, position, position + 1)
+            self._session.tasks.failures.append((task, error, text))
+
+
+def stop_at_session_end(session: Session) -> events.Event | None:
+    """Return the event that stops a map if its session has ended, and otherwise None.
+
+    The end of a session fails all tasks. But their elements have not failed, so a later edit is not a repair.
+    """
+    if session.ended is None:
+        return None
+    if session.closed:
+        return events.StopRequested(Status.STOPPED)
+    return events.Aborted(session.ended)
+
+
+def _read_outcome(ref: ObjectRef[Outcome]) -> Outcome | bytes:
+    """Return the outcome of a task that has ended, or a packed error."""
+    try:
+        return error_of(ref) or value_of(ref)
+    except RustRayError as lost:
+        return pack_system_error(lost)
+
+
+def _running_element(batch: Batch[Chunk]) -> int | None:
+    """Return the index of the element that runs, if it is known."""
+    if batch.is_alone or batch.stalled is not None:
+        return batch.chunk.indices[batch.stop - 1]
+    return None
+
+
+def _worker_of(task: Task | None) -> int:
+    """Return the number of the task's worker. An engine does not name its workers, so they all count as 0."""
+    return getattr(task and task.sent_to, "worker", 0)
+
+
+def _is_setup_error(packed: bytes) -> bool:
+    return read_summary(packed).type_name.endswith(RuntimeEnvSetupError.__name__)

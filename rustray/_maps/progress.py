@@ -1,0 +1,170 @@
+"""The texts about the progress of a map, for its card, its bar and its errors. They only read the `MapState`."""
+
+from __future__ import annotations
+
+import statistics
+
+from rustray._base.advice import is_hidden
+from rustray._base.text import counted, duration, rate_text, short_duration, state_and_time, time_left
+from rustray._maps.failures import MAX_NAMED, CardLine
+from rustray._maps.records import Advice, Origin, Refusal, RunningElement, Status
+from rustray._maps.state import MISSING, MapState
+from rustray._runtime.api.progress import SLOW_FACTOR, SLOW_S
+from rustray._runtime.console.bars import task_counts
+from rustray._runtime.console.cells import running_cell
+
+MAX_NOTES = 5
+MOVED_UP = "In a list, later items have moved up."
+ADVISED_BYTES = 1 << 30
+"""A loop whose waiting values exceed this gets its `MapState.memory_advice`."""
+
+
+def summary(state: MapState) -> str:
+    """Return the counts and the time left, such as "40 of 100 done, 2 failed, about 10 s left"."""
+    parts = task_counts(state.total, state.done, len(state.errors))
+    if state.total is None:
+        parts[0] += " done"
+    reused = [
+        f"{state.counts[origin]:,} {origin.value}"
+        for origin in (Origin.CACHE, Origin.RESUMED, Origin.EARLIER)
+        if state.counts[origin]
+    ]
+    if state.has_ended and reused:
+        reused.append(f"{state.counts[Origin.COMPUTED]:,} computed")
+    last = _ending(state) if state.has_ended else _time_left(state)
+    return ", ".join(filter(None, [parts[0], *reused, *parts[1:], last]))
+
+
+def _ending(state: MapState) -> str:
+    """Return the last part of the summary, such as "12 stopped". It is "" if all elements have ended."""
+    status = state.report.status
+    if status is Status.DONE:
+        return ""
+    if status is Status.LEFT:
+        return f"{status.value}, %rustray attach shows it"
+    if not state.stopped:
+        return str(status.value)
+    return f"{state.stopped:,} {'missing' if status is Status.LOST else status.value}"
+
+
+def timing(state: MapState) -> str:
+    """Return the second line of the card, such as "running for 7.0 s, 6/s, 4 at a time"."""
+    report = state.report
+    parts = [state_and_time(state.run_state, state.elapsed_s)]
+    if computed := state.counts[Origin.COMPUTED]:
+        parts.append(rate_text(computed / state.elapsed_s))
+    if report.batches:
+        parts.append(f"{report.batches:,} at a time")
+    if report.retries:
+        parts.append("1 retry" if report.retries == 1 else f"{report.retries:,} retries")
+    if state.watched:
+        parts.append(f"{counted(len(state.watched), 'file')} watched")
+    if state.has_ended and state.saved_s >= 0.1:
+        parts.append(f"saved {short_duration(state.saved_s)}")
+    return ", ".join(parts)
+
+
+def _time_left(state: MapState) -> str:
+    estimate = state.report.remaining_s
+    # Give no estimate while an element takes much longer than the others, because the pace does not predict it.
+    limit = max(estimate or 0.0, _slow_s(state))
+    return "" if any(element.seconds > limit for element in state.report.running) else time_left(estimate)
+
+
+def _slow_s(state: MapState) -> float:
+    """Return the run time after which an element counts as much slower than the recent ones."""
+    return SLOW_FACTOR * statistics.median(state.recent_s) if state.recent_s else float("inf")
+
+
+def written_count(state: MapState) -> int:
+    """Return the number of iterations that a loop has written early. With `--keep-errors`, it passes failed ones."""
+    return state.written - sum(index < state.written for index in state.errors)
+
+
+def written_text(state: MapState) -> str:
+    """Return the sentence about the early writes of a loop that has not succeeded."""
+    variables = ", ".join(state.layout.collected or ())
+    first = "iteration" if state.written == 1 else counted(state.written, "iteration")
+    failed = ", apart from the failed ones" if written_count(state) < state.written else ""
+    return f"The notebook has written the first {first} into {variables}{failed}."
+
+
+def gaps_text(state: MapState) -> str:
+    """Return the sentence about the missing iterations before the last finished one, or ""."""
+    last = max((index for index, row in enumerate(state.values) if row is not MISSING), default=0)
+    gaps = [index for index in range(last) if state.values[index] is MISSING]
+    if not gaps:
+        return ""
+    names = "; ".join(map(state.name_of, gaps[:MAX_NAMED]))
+    if len(gaps) > MAX_NAMED:
+        names += f"; and {len(gaps) - MAX_NAMED:,} more"
+    return f"These iterations are missing: {names}. {MOVED_UP}"
+
+
+def failure_rows(state: MapState) -> list[CardLine]:
+    return state.failures.rows(state.name_of, state.pattern_of)
+
+
+def rows(state: MapState) -> list[CardLine]:
+    """Return the failed inputs and the slow inputs, each with a description."""
+    lines = failure_rows(state)
+    status = state.report.status
+    running = sorted(state.report.running, key=lambda element: -element.seconds)
+    if status is Status.RUNNING:
+        repeated = [element for element in running if element.attempt > 1 and element.seconds > SLOW_S]
+        indices = {element.element for element in repeated}
+        running = [element for element in running if element.element not in indices]
+        for element in repeated[:MAX_NAMED]:
+            lines.append(_running_row(state, element, f"attempt {element.attempt} has run for {{}}"))
+    if status is Status.STOPPED:
+        # An element that has taken the usual time is not the reason why the user has stopped the map.
+        if state.recent_s:
+            running = [element for element in running if element.seconds > _slow_s(state)]
+        text = "was stopped after {}"
+    elif status is Status.RUNNING and state.recent_s:
+        running = [element for element in running if element.seconds > max(SLOW_S, _slow_s(state))]
+        text = f"has run for {{}} (median {duration(statistics.median(state.recent_s))})"
+    else:
+        return lines
+    return lines + [_running_row(state, element, text) for element in running[:MAX_NAMED]]
+
+
+def _running_row(state: MapState, running: RunningElement, template: str) -> CardLine:
+    text = template.format(short_duration(running.seconds))
+    if running.line:
+        text += f", at {running.line}"
+    return CardLine(state.name_of(running.element), text)
+
+
+def sentences(state: MapState) -> list[str]:
+    """Return the notes that the card shows, from both the driver and the owner."""
+    notes = dict.fromkeys([*state.notes, *state.report.notes])
+    for note in notes:
+        if isinstance(note, Refusal):  # the other notes are about results, which nobody gets
+            return [note]
+    # One bad parameter may cause several kinds of errors, so look for a pattern in all failures together.
+    if len(state.failures) > 1 and (pattern := state.pattern_of(state.errors)):
+        notes = {f"Failed: {pattern}.": None} | notes
+    if state.memory_advice and state.result_bytes > ADVISED_BYTES:
+        notes[Advice(state.memory_advice)] = None
+    if repeated := state.warnings.sentence():
+        notes[repeated] = None
+    return [note for note in notes if not (isinstance(note, Advice) and is_hidden(note))][:MAX_NOTES]
+
+
+def details(state: MapState) -> list[str]:
+    """Return `rows` and `sentences` as indented lines."""
+    lines = rows(state)
+    width = min(40, max((len(row.inputs) for row in lines), default=0))
+    aligned = [f"{row.inputs:{width}}   {row.text}" for row in lines]
+    return [f"  {line}" for line in (*aligned, *sentences(state))]
+
+
+def error_details(state: MapState) -> list[str]:
+    """Return the `details` for an error. If the card shows them in the cell that raises it, only name the failures.
+
+    The card alone is not enough, because the log of a batch runner has only its first state.
+    """
+    if not state.card_cell or state.card_cell != running_cell():
+        return details(state)
+    return [f"  {state.failures.brief(state.name_of)}"] if state.errors else []

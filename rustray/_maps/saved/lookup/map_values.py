@@ -1,0 +1,431 @@
+"""Finds the values that a map need not compute. The package `writing` saves the values that it computes.
+
+There are three sources: `cached_values` is asked first, and then `earlier_values` or `given_values`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import signal
+import threading
+from array import array
+from collections.abc import Collection, Iterator, Sequence
+from hashlib import sha256
+from itertools import islice
+
+from rustray._base.errors import OptionError, ResumeError
+from rustray._base.system.signals import signal_handlers
+from rustray._maps.driver.inputs import MAX_CHUNK, InputChunk, Inputs
+from rustray._maps.driver.options import Resume
+from rustray._maps.driver.spec import RunSpec
+from rustray._maps.records import (
+    LARGE_LOOP_BYTES,
+    Chunk,
+    Item,
+    Origin,
+    Outcome,
+    Piece,
+    Status,
+    decode,
+)
+from rustray._maps.saved.entries import SavedElement
+from rustray._maps.saved.lookup.cached_values import CachedValues, open_cache
+from rustray._maps.saved.lookup.describer import ChunkInputs, Describer, Send
+from rustray._maps.saved.lookup.earlier_values import EarlierValues
+from rustray._maps.saved.lookup.given_values import GivenValues
+from rustray._maps.saved.lookup.lookup import Lookup
+from rustray._maps.saved.lookup.resume_hint import resume_hint
+from rustray._maps.saved.lookup.resumed import ResumedValues
+from rustray._maps.saved.manifests import Continued
+from rustray._maps.saved.records import Destination, Identity, NewHashes, Saved
+from rustray._maps.saved.writing.cache import noting
+from rustray._maps.saved.writing.costs import is_cheaper_to_repeat
+from rustray._maps.saved.writing.saved import with_identities
+from rustray._maps.saved.writing.scripts import is_script
+from rustray._maps.saved.writing.segments import addresses_of
+from rustray._maps.state import MapState
+from rustray._runtime.client.session import Session
+from rustray._runtime.fingerprints.files.events import observations
+from rustray._runtime.fingerprints.files.stamps import Stamps, Use
+from rustray._runtime.fingerprints.values.ignoring import check_names
+
+CACHED_CHUNK = 2000
+"""Looking for this many inputs in the cache takes about 25 ms."""
+COMPARED_INPUTS = 100
+"""So many inputs show whether a cached loop repeats its last run, and so keeps its seeds."""
+PORTION_BYTES = 16 << 20
+"""A loop loads about this many bytes of saved values at once."""
+TERMINATE_S = 10.0
+"""After SIGTERM, a map has this long to save its run."""
+UNSEEN = (
+    "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
+)
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+class SavedMapValues:
+    """The `SavedValues` of a map. That protocol describes the public methods.
+
+    `calls_service` means that a repeated call may cost money, as in an async map or with a rate limit. This object
+    does not keep `spec`.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        spec: RunSpec,
+        lookup: Lookup,
+        destination: Destination,
+        *,
+        run_id: str,
+        is_copy: bool,
+        calls_service: bool,
+    ) -> None:
+        resume = spec.map_options.resume
+        uses_cache = spec.options.cache
+        self._session = session
+        self._store = destination.store
+        self._run_id = run_id
+        self._is_terminated = False
+        self.subject = lookup.subject
+        self._lookup = lookup
+        self._resumed = ResumedValues()
+        self._cached: CachedValues | None = None
+        self._earlier = EarlierValues(lookup, destination.series, resume, self._resumed, spec.work.writes)
+        self._given: GivenValues | None = None
+        self._bounds_memory = spec.layout.has_only_writes and spec.map_options.block
+        self._earlier.runs.leaves_values_on_disk = self._bounds_memory
+        # The run time of a call of a service says nothing about its price. Only a blocking map saves at SIGTERM.
+        self._is_requested = self._earlier.is_requested or calls_service
+        self._is_urgent = calls_service or (self._earlier.is_requested and not spec.map_options.block)
+        self._is_copy = is_copy
+        self._is_identified = False
+        self._has_lost_snapshot = False
+        self._awaited = 0  # the owner can free the values before this index only when it has their hashes
+        self._describer = Describer(snapshot_s=lookup.state.elapsed_s, is_loop=bool(spec.layout.loop))
+        # If an element of another map has started this one, it depends on the same files.
+        self._outer = [observation.files() for observation in observations()]
+        try:
+            self._open(resume, spec.inputs, uses_cache=uses_cache)
+        except (OptionError, ResumeError):
+            lookup.splitter.undo()  # the corrected map must get the same streams
+            raise
+        self.chunk_size = CACHED_CHUNK if self._cached else MAX_CHUNK
+        self.value_bytes = 0.0
+        if self._bounds_memory and (self._cached or self._earlier.runs.largest_on_disk):
+            self.chunk_size = 1  # the size of a value is still unknown
+        can_defer_hashing = self._can_defer_hashing(spec)
+        self._describes_at_once = self._is_requested or self._cached is not None or not can_defer_hashing
+        if uses_cache or resume or lookup.subject.depends_on or not can_defer_hashing:
+            spec.inputs.describe = lookup.fingerprint().key
+
+    def _can_defer_hashing(self, spec: RunSpec) -> bool:
+        """Return whether the variables and the inputs stay as they are. Then a quick map is never hashed.
+
+        Resume needs the variables as they were at the start. We can hash them later only if none of the user's code
+        runs in the meantime: neither an iterator, nor the main thread. For the writes of a loop, see `_is_too_late`.
+        """
+        return spec.map_options.block and spec.inputs.are_fixed and _is_main_thread()
+
+    def _open(self, resume: Resume, inputs: Inputs, *, uses_cache: bool) -> None:
+        """Find the sources of saved values. Raises OptionError and ResumeError."""
+        lookup = self._lookup
+        if self._earlier.is_requested:
+            self._earlier.prepare()  # this may change the seeds, on which the keys of the cache depend
+        if uses_cache:
+            with noting(lookup.note, "The cache is not used"):
+                self._cached = open_cache(lookup)
+        if self._cached is not None and lookup.splitter.loop:
+            lookup.splitter.loop.use_cache(self._cached.cache.digest, self._first_keys(inputs))
+        if isinstance(resume, MapState):
+            given = GivenValues(lookup, resume, self._resumed)
+            if given.has_values:
+                self._given = given
+        elif self._earlier.is_requested:
+            self._earlier.open(uses_cache=self._cached is not None)
+        if lookup.subject.ignore.names:
+            check_names(lookup.fingerprint(), lookup.state.layout.name)
+        self._earlier.report_refusal()
+
+    def _first_keys(self, inputs: Inputs) -> list[str]:
+        """Further inputs of an iterator may be slow or large, so only its first one counts."""
+        count = 1 if inputs.total is None else COMPARED_INPUTS
+        keys = map(self._lookup.fingerprint().key_of_value, islice(inputs.peek(), count))
+        return [ascii(key.name) for key in keys]
+
+    @property
+    def may_refuse(self) -> bool:
+        return self._earlier.runs.has_earlier
+
+    def chunk(self, indices: range, read: InputChunk) -> Chunk:
+        inputs = self._add_inputs(indices, read)
+        if self._cached or self._earlier.runs.has_earlier or self._given:
+            chunk = self._without_known(inputs, read)
+            if indices.stop == self._lookup.state.layout.expected:
+                self._note_resumed()
+        else:
+            chunk = Chunk(read.labels, [], indices, read.items, read.is_plain)
+            self._describer.add(inputs, {})
+
+        def send_with_chunk(description: NewHashes) -> bool:
+            chunk.description = description
+            return False
+
+        if self._describes_at_once:
+            self._describer.send(self._completing(send_with_chunk))
+        return chunk
+
+    def end_inputs(self) -> None:
+        self._earlier.check_left_out()
+
+    def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
+        """Return the chunk without the inputs that have a value: from the cache, or else from an earlier run."""
+        indices = inputs.indices
+        keys = inputs.keys_of(indices)
+        if not inputs.is_numeric:
+            inputs.keys = keys
+        addresses = dict(
+            zip(indices, addresses_of(inputs.streams, indices, [key.name for key in keys]), strict=True)
+        )
+        cached: dict[int, SavedElement] = {}
+        if self._cached is not None:
+            with noting(self._lookup.note, "The cache is not used"):
+                cached = self._cached.take(inputs, keys, addresses)
+        known = self._pieces(Origin.CACHE, cached, inputs)
+        earlier: dict[int, SavedElement] = {}
+        if self._earlier.runs.has_earlier:
+            self._earlier.runs.discard(cached, addresses)
+            missing = {index: addresses[index] for index in indices if index not in cached}
+            by_index = dict(zip(indices, keys, strict=True))
+            for origin, records in self._earlier.take(missing, by_index, inputs.streams).items():
+                known += self._pieces(origin, records, inputs)
+                earlier |= records
+        self._describer.add(inputs, cached | earlier)
+        if self._given:
+            earlier = self._given.take(indices, read, cached)
+            known += self._pieces(Origin.RESUMED, earlier, inputs)
+        if known and (ignored := self.subject.ignore.names):
+            quoted = ", ".join(f"`{name}`" for name in ignored)
+            self._lookup.note(f"Saved values are used without comparing {quoted}.")
+        rest = [index for index in indices if index not in cached and index not in earlier]
+        items = [read.items[index - indices.start] for index in rest]
+        if self._bounds_memory:
+            self._plan_portion(known, len(indices))
+        elif self._cached is not None:
+            # Each look-up reads most blocks of the table. While all inputs are found, no worker waits for a larger one.
+            self.chunk_size = CACHED_CHUNK if rest else min(4 * self.chunk_size, MAX_CHUNK)
+        return Chunk(read.labels, known, rest, items, read.is_plain)
+
+    def _plan_portion(self, known: list[Piece], count: int) -> None:
+        """Choose the size of the next chunk, after one with `count` inputs and these saved values."""
+        self.value_bytes = sum(decode(piece.outcome).size for piece in known) / max(1, count)
+        expected_bytes = max(1, self.value_bytes, self._earlier.runs.largest_on_disk)
+        largest = CACHED_CHUNK if self._cached else MAX_CHUNK
+        self.chunk_size = min(8 * self.chunk_size, largest, math.ceil(PORTION_BYTES / expected_bytes))
+
+    def _add_inputs(self, indices: range, read: InputChunk) -> ChunkInputs:
+        seeds = list(self._lookup.splitter.seeds.values())
+        streams = b""
+        if seeds or self.subject.values.get("the seed") is not None:
+            streams = sha256(ascii(seeds).encode()).digest()
+        inputs = ChunkInputs(
+            indices, streams, () if read.keys else read.values, read.keys, self._lookup.fingerprint
+        )
+        if self.subject.depends_on:  # even a number may have files
+            inputs.keys = inputs.keys_of(indices)
+        if self._outer and not inputs.is_numeric:
+            self._name_for_outer(self._lookup.paths_in(inputs.keys_of(indices)))
+        return inputs
+
+    def _note_resumed(self) -> None:
+        """Report the resumed values, once their number is known. For an iterator, that is at the end of the map."""
+        if self._resumed.count:
+            self._lookup.note(self._resumed.note(has_script_died=self._earlier.runs.has_used_orphan))
+            self._resumed.clear()
+
+    def _pieces(self, origin: Origin, records: dict[int, SavedElement], inputs: ChunkInputs) -> list[Piece]:
+        if not records:
+            return []
+        outcome = Outcome(seconds=array("d", [record.seconds for record in records.values()]))
+        for index, record in records.items():
+            value = record.value
+            if type(value) is Item:
+                outcome.size += value.size
+                (key,) = inputs.keys_of([index])
+                value = with_identities(
+                    value, key.identities or self._lookup.fingerprint().identities, is_saved=False
+                )
+            outcome.values.append(value)
+            if record.files.stamps:
+                self._pass_to_outer(record.files.stamps)
+            if record.drawn:
+                outcome.drawn[index] = record.drawn
+        indices = inputs.indices if list(records) == list(inputs.indices) else list(records)
+        files = {}
+        if self._lookup.state.layout.loop:
+            files = {index: record.files.stamps for index, record in records.items() if record.files.stamps}
+        return [Piece(indices, outcome, 0, {}, origin, files)]
+
+    def _pass_to_outer(self, stamps: Stamps) -> None:
+        for element in self._outer:
+            element.include(stamps)
+
+    def _name_for_outer(self, paths: Collection[str]) -> None:
+        use = Use.TREE if self.subject.depends_on else Use.PASSED
+        for element in self._outer:
+            for path in paths:
+                element.add(use, path)
+
+    def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
+        """Take ended elements. An element of an outer map depends on their files too."""
+        for piece, outcome in pieces:
+            if self._bounds_memory and piece.indices and not is_cheaper_to_repeat(outcome):
+                self._awaited = max(self._awaited, piece.indices[-1] + 1)
+            if self._outer and (report := outcome.reads) is not None:
+                for stamps in report.loaded, *report.own.values():
+                    self._pass_to_outer(stamps)
+                if report.kept is not None:
+                    self._pass_to_outer(report.kept.newest)
+
+    # -- the saved run ---------------------------------------------------------------------------------
+
+    @property
+    def has_unsent_hashes(self) -> bool:
+        return not self._describer.is_empty
+
+    def after_report(self, status: Status, send: Send) -> None:
+        if status is Status.RUNNING:
+            is_large = self._lookup.state.result_bytes >= LARGE_LOOP_BYTES
+            if is_large and self._awaited and not self._describer.is_empty:
+                self._describer.send(self._completing(send), count=self._awaited)
+                self._awaited = 0
+            self._describer.send_due(self._completing(send))
+        self._end_if_terminated(send)
+
+    @contextlib.contextmanager
+    def saving_at_sigterm(self, send: Send) -> Iterator[None]:
+        """Let SIGTERM end the driver only after `after_report` has saved the run. Slurm ends a job in this way."""
+
+        def on_signal(_number: int, _frame: object) -> None:
+            # The handler may have interrupted a save, so it cannot save itself.
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            self._is_terminated = True
+            threading.Timer(TERMINATE_S, os.kill, (os.getpid(), signal.SIGTERM)).start()
+
+        is_ours = not self._session.is_worker and _is_main_thread()
+        is_free = signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+        try:
+            with signal_handlers({signal.SIGTERM: on_signal} if is_ours and is_free else {}):
+                yield
+        finally:
+            self._end_if_terminated(send)
+
+    def _end_if_terminated(self, send: Send) -> None:
+        """After SIGTERM, save all finished elements, while others may still be running. Then end this process."""
+        if self._is_terminated:
+            self._describer.send(self._completing(send), count=self._ended_count(), saves_now=True)
+            signal.raise_signal(signal.SIGTERM)
+
+    def end(self, send: Send) -> None:
+        self._note_resumed()
+        state = self._lookup.state
+        send = self._completing(send)
+        is_left = state.report.status is Status.LEFT
+        if not self._describes_at_once and state.report.status is not Status.RUNNING:
+            with noting(state.note, "Not saved for resume"):
+                if is_left:
+                    self._describer.send(send)
+                elif state.is_success:
+                    # The inputs are hashed only if an unfinished attempt has the same variables.
+                    if state.report.uses_disk and self._describer.send(send, count=0):
+                        self._describer.send(send)
+                elif state.done:
+                    self._describer.send(send, count=self._ended_count())
+
+    def _ended_count(self) -> int:
+        """Return the index after the last ended element. Later inputs need no hashes yet."""
+        return max((indices[-1] + 1 for indices in self._lookup.state.order if indices), default=0)
+
+    def _completing(self, send: Send) -> Send:
+        """Wrap `send`, so that each description also carries the map's identity, cache keys and manifests."""
+
+        def complete(description: NewHashes) -> bool:
+            if self._is_too_late():
+                return False
+            if not self._is_identified:
+                description.identity = self._identity()
+            if self._cached is not None:
+                description.cache_keys = self._cached.new_keys
+            description.exhausted = self._earlier.runs.exhausted()
+            if any(inputs.evidence for inputs in description.inputs):
+                description.continued = self._continued()
+            answer = send(description)
+            self._is_identified = True
+            if self._cached is not None:
+                self._cached.new_keys = {}
+            return answer
+
+        return complete
+
+    def _is_too_late(self) -> bool:
+        """Return whether a loop's writes have changed what the workers got. A hash would then describe other data.
+
+        The comparison may be slow. So it precedes only the hash of the variables, and the last hashes of a failure.
+        """
+        state = self._lookup.state
+        has_failed = state.report.status is not Status.RUNNING and not state.is_success
+        is_due = not self._is_identified or (has_failed and self.has_unsent_hashes)
+        if is_due and not self._has_lost_snapshot and state.differs_from_snapshot():
+            self._has_lost_snapshot = True
+            state.note("Not saved for resume: the loop has changed a value that its iterations read.")
+        return self._has_lost_snapshot
+
+    def _identity(self) -> Identity:
+        fingerprint = self._lookup.fingerprint()
+        return Identity(
+            signature=self._earlier.signature(),
+            cache=self._cached.cache if self._cached else None,
+            folder=self._lookup.folder,
+            strings=fingerprint.strings,
+            is_declared=self.subject.depends_on is not None,
+            identities=fingerprint.identities,
+            resumed=list(self._earlier.runs.accepted),
+            is_script=is_script(),
+            is_requested=self._is_requested,
+            is_urgent=self._is_urgent,
+            is_copy=self._is_copy,
+        )
+
+    def _continued(self) -> dict[bytes, Continued]:
+        """Return the manifests of all reused values. A cached map has the same manifest in the cache and in its run."""
+        continued = self._cached.manifests.continued.copy() if self._cached else {}
+        for key, of_run in self._earlier.runs.manifests.continued.items():
+            of_cache = continued.get(key, of_run)
+            newest = max(of_run.manifest, of_cache.manifest, key=lambda manifest: manifest.version)
+            continued[key] = Continued(newest, of_run.folders | of_cache.folders)
+        return continued
+
+    def conclude(self, saved: Saved) -> None:
+        state = self._lookup.state
+        if (files := saved.files) is not None:
+            state.set_watched(files.paths)
+            self._pass_to_outer(files.shared)
+            if files.may_miss_files:
+                self._lookup.note(UNSEEN.format(self._lookup.depends_on_option))
+        if state.is_success:
+            self._earlier.note_success()
+        elif state.done and state.report.status is not Status.LEFT and state.layout.kind.is_saved:
+            hint = resume_hint(
+                self._session,
+                self._lookup,
+                self._store,
+                self._run_id,
+                resumes=self._earlier.is_requested,
+                saved=saved,
+            )
+            state.set_resume_hint(hint)

@@ -1,0 +1,91 @@
+"""The last lines of an unfinished map's error: how to resume the map, and where its finished values are."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+
+from rustray._base.text import counted
+from rustray._maps.progress import written_count, written_text
+from rustray._maps.records import Origin, ResumeHint, Status
+from rustray._maps.saved.lookup.earlier_values import UNKNOWN_NOTEBOOK
+from rustray._maps.saved.lookup.lookup import Lookup
+from rustray._maps.saved.records import Saved
+from rustray._maps.saved.writing.repairs import Attempt, can_be_repair
+from rustray._maps.saved.writing.segments import saved_addresses
+from rustray._maps.state import MapState
+from rustray._runtime.client.program_identity import this_program
+from rustray._runtime.client.session import Session
+from rustray._storage.durable.runs import RunStore
+
+
+def resume_hint(
+    session: Session, lookup: Lookup, store: RunStore | None, run_id: str, *, resumes: bool, saved: Saved
+) -> ResumeHint:
+    """`store` is None if the run is saved on a server. `saved` is the owner's report, which a lost owner lacks."""
+    subject = lookup.subject
+    state = lookup.state
+    names = state.layout.outputs[1:]
+    advice = []
+    can_resume = saved.can_resume
+    resumable = saved.resumable
+    # The error of a write has its own advice.
+    if state.report.status is Status.REFUSED or (state.layout.loop and state.problem):
+        return ResumeHint()
+    if session.link.lost_node:
+        if store is None:  # the lost node was a gateway
+            advice.append("The map continues in the cluster. To follow it again: %rustray attach")
+            if names:
+                advice.append(f"That keeps existing variables, so first run: del {', '.join(names)}")
+        elif subject.is_resumable:
+            resumable = _count_saved(state, store, run_id)
+            can_resume = resumable > 0
+            advice.append(f"{counted(resumable, 'value')} {'is' if resumable == 1 else 'are'} saved.")
+    if can_resume and subject.is_resumable:
+        option = "--resume" if state.layout.is_cell else "resume=True"
+        advice.append(f"To compute only the rest, run it again with {option}.")
+        attempt = Attempt(
+            resumes=resumes, keeps_errors=state.layout.keeps_errors, has_failed_element=bool(state.errors)
+        )
+        if can_be_repair(attempt):
+            advice[-1] += " You may edit the code first."
+        if this_program().kernel and not subject.is_named:
+            advice.append(UNKNOWN_NOTEBOOK)
+    unsaved = max(0, state.done - max(resumable, state.done - state.counts[Origin.COMPUTED]))
+    if state.report.written or (state.layout.loop and saved.has_skipped):
+        advice.append(
+            f"--resume must compute {unsaved:,} of the {counted(state.done, 'finished iteration')} again."
+        )
+    if state.layout.is_comprehension:
+        return ResumeHint([*advice, "The comprehension has no value, so its line has assigned nothing."])
+    if state.layout.collected:
+        return ResumeHint([*advice, _writes_text(state)])
+    where = "The attribute `results` of this error has"
+    if names:
+        where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
+    elif state.layout.is_cell:
+        where = f"rustray_cells[{state.layout.name!r}] has"
+    return ResumeHint(advice, place=f"{where} the {counted(state.done, 'finished value')}.")
+
+
+def _writes_text(state: MapState) -> str:
+    command = f"%rustray get {shlex.quote(state.layout.name)}"
+    if state.written:
+        text = written_text(state)
+        rest = "the other finished ones"
+    else:
+        text = f"Nothing is written into {', '.join(state.layout.collected or ())}."
+        rest = f"the results of the {counted(state.done, 'finished iteration')}"
+    if state.can_write_later and state.done > written_count(state):
+        return f"{text} To write {rest}: {command}"
+    return text
+
+
+def _count_saved(state: MapState, store: RunStore, run_id: str) -> int:
+    """Return how many values resume will find on the disk."""
+    # The run may not have copied the values of its earlier attempts yet.
+    saved = state.done - state.counts[Origin.COMPUTED]
+    with contextlib.suppress(OSError):
+        if (stored := store.find(run_id)) is not None:
+            saved = max(saved, saved_addresses(stored.folder).total())
+    return saved

@@ -1,0 +1,78 @@
+"""The worker's interface to saved values. A worker saves nothing itself. It reports the files that its elements use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import CodeType
+
+from rustray._maps.random_numbers import SeededSnapshot
+from rustray._maps.worker.shared import SharedCopy
+from rustray._pickling.serialization.changes import Watch
+from rustray._runtime.fingerprints.files.holders import memo_of
+from rustray._runtime.fingerprints.files.imported import WorkerModules
+from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
+
+
+class MapFiles:
+    """The files and local modules on which the values of one map depend, in one worker.
+
+    `load` unpickles the variables of the map. The files that it opens count for all elements.
+
+    With `is_eager`, the variables are hashed at once for `has_changed`. Otherwise they are first hashed after an
+    element has read a file, and that file counts as loaded.
+    """
+
+    def __init__(
+        self,
+        load: Callable[[], SharedCopy],
+        cell: CodeType | None,
+        *,
+        is_copy: bool,
+        is_cached: bool,
+        is_eager: bool,
+    ) -> None:
+        self._observer = Observer(is_copy=is_copy, waits=is_cached)
+        with self._observer.loading():
+            self.copy = load()
+        self._modules = WorkerModules(self._observer.paths, with_sources=is_cached)
+        self._observer.imported = self._modules.files
+        self._cell = cell
+        self._watches: list[Watch] = []
+        if is_eager:
+            self._watch_variables()
+
+    def prepare(self, added: SeededSnapshot | None) -> None:
+        """Load the variables for the code in the next batch's inputs, and forget outdated modules of earlier tasks."""
+        if added is None:
+            self.copy.add(None)
+        else:
+            with self._observer.loading():
+                self.copy.add(added)
+        self._modules.prepare()
+
+    def new_batch(self, *, overlaps: bool = False) -> BatchFiles:
+        """Begin to observe a batch. Pass `has_changed` to its last report."""
+        return BatchFiles(self._observer, overlaps=overlaps)
+
+    def has_changed(self) -> bool:
+        """Return whether the variables have changed since the last call.
+
+        An element may have loaded a file into them, as a lazily loaded model does. Later elements can use this data
+        without opening the file, so the file must count for their saved values too. Unlike `SharedCopy.change`, which
+        is only for a note, this check must miss nothing.
+        """
+        is_complete = len(self._watches) > len(self.copy.values)
+        if is_complete and not any(watch.change() for watch in self._watches):
+            return False
+        self._watch_variables()
+        return True
+
+    def _watch_variables(self) -> None:
+        copy = self.copy
+        generators = [generator for _number, generator, _seed in copy.streams]
+        self._watches = [Watch(copy.copy.value, generators, cell=self._cell)]
+        self._watches += [Watch(value, generators) for value in copy.values]
+        # The results in a `functools.lru_cache` are not in any pickle.
+        for watch in self._watches:
+            for function in watch.caches():
+                self._observer.watch(memo_of(function), loaded={})

@@ -1,0 +1,583 @@
+"""Decides when the owner of a job saves its run, and what remains of it. `__init__.py` lists the rules."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import sys
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from enum import Enum, auto
+
+from rustray._base.metrics.runs import QUICK_S
+from rustray._maps.records import (
+    LARGE_LOOP_BYTES,
+    Chunk,
+    MapRequest,
+    Origin,
+    Outcome,
+    Piece,
+    Rows,
+    Status,
+)
+from rustray._maps.saved.records import Identity, NewHashes, Saved
+from rustray._maps.saved.writing import segments
+from rustray._maps.saved.writing.cell_results import CellRecorder, saved_results
+from rustray._maps.saved.writing.costs import is_cheaper_to_repeat
+from rustray._maps.saved.writing.elements import ElementSaver
+from rustray._maps.saved.writing.file_access import file_access
+from rustray._maps.saved.writing.portions import ValueOnDisk
+from rustray._maps.saved.writing.resume import is_same_program
+from rustray._maps.saved.writing.scripts import this_script
+from rustray._maps.saved.writing.segments import Attachment
+from rustray._maps.saved.writing.writer import SMALL_BYTES, RunWriter
+from rustray._maps.tracker import RunTracker
+from rustray._runtime.client.clock import SLOW_SHARE
+from rustray._runtime.client.objects import ObjectRef, size_of
+from rustray._runtime.client.records import Sink
+from rustray._runtime.client.session import Session
+from rustray._runtime.console.output import TaskLog
+from rustray._runtime.fingerprints.files.verdicts import State
+from rustray._runtime.fingerprints.values.comparison import compare_variables
+from rustray._storage.durable.runs import (
+    DISMISSED,
+    MANIFESTS,
+    RECEIVED,
+    REFUSED,
+    RELEASED,
+    VALUES,
+    RunFolder,
+    StoredRun,
+    read_all,
+)
+
+SAVE_S = 0.5
+"""The time between two saves. Less work than this is not worth a save."""
+TURN_S = 0.05
+"""The job's thread saves for about this long, and then starts batches again."""
+LONG_S = 60.0
+FINISHED_BYTES = 100_000_000
+"""Without `resume`, a success that took over `LONG_S` keeps this many bytes of values, for `rustray.runs`."""
+MAX_COMPARED = 20
+"""An attempt can replace this many earlier ones, besides those that it resumes. A loop may have left thousands."""
+MAX_ATTEMPTS = 100
+"""An attempt with this many newer ones is removed, unless its values took `CHEAP_S` or more."""
+CHEAP_S = 1.0
+"""Less work than this is not worth keeping: neither after a success with `resume`, nor beyond `MAX_ATTEMPTS`."""
+
+
+class CopyState(Enum):
+    """Whether a run has taken values from earlier attempts. It may replace these once its copies are on the disk."""
+
+    NONE = auto()
+    UNSAVED = auto()
+    SAVED = auto()
+
+
+class RunSaver:
+    """The timing of saves for one cell or map. Any thread may call the methods, and they may wait for the disk.
+
+    The job calls `add` and `tick` while it runs, and then `end`. After that, `settle` follows if a driver receives the
+    results, and `keep` if they must wait on the disk for a later kernel. `cells.delivery` decides this. An
+    `ElementSaver` does the writing. `cell_refs` returns the results of a cell without `--map`, for the cache.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        request: MapRequest,
+        tracker: RunTracker,
+        *,
+        cell_refs: Callable[[], Sequence[ObjectRef]] = tuple,
+    ) -> None:
+        self._recorder = None
+        if request.options.cache and not request.layout.kind.has_several_tasks:
+            self._recorder = CellRecorder(session, cell_refs)
+        self._session = session
+        self._tracker = tracker
+        self._is_listed = bool(request.program)
+        # Keep no reference to the request, because it contains the pickled variables.
+        self._access = functools.partial(
+            file_access, session, request.options, request.environment, request.process_context
+        )
+        self._writer = RunWriter(request.destination, request.layout, tracker)
+        self._elements = ElementSaver(session, self._writer)
+        self._lock = threading.Lock()
+        self._identity: Identity | None = None
+        self._due = time.monotonic() + SAVE_S
+        self._work_s = 0.0
+        self._spent_s = 0.0
+        self._frees_values = request.layout.has_only_writes and not request.keeps_stored
+        self._may_skip = self._frees_values and not (request.options.cache or request.rules.calls_service)
+        self._cheap: set[bytes] = set()  # the batches to skip, once the loop is large
+        self._bytes = 0  # of all inputs and values so far
+        self._bytes_at_save = 0
+        self._element_s = 0.002  # the cost of saving one element, until it is measured
+        self._needs_fetch = request.layout.is_background_cell
+        self._needs_replay = request.layout.needs_replay
+        self._is_settled = False
+        self._is_complete = False  # whether the disk has all values
+        self._copies = CopyState.NONE
+        self._exhausted: Collection[str] | None = None  # the runs whose values it has all taken over
+        self._refused: dict[RunFolder, set[bytes]] = {}  # the attempts that it may dismiss, with their inputs
+        self._previous: StoredRun | None = None  # the attempt before this one, once the job has ended
+
+    @property
+    def problem(self) -> str:
+        return self._writer.problem
+
+    @property
+    def notes(self) -> list[str]:
+        """The sentences that say why values are not saved."""
+        notes = list(filter(None, [self.problem]))
+        if (cache := self._elements.cache) is not None:
+            notes += cache.notes.copy()
+        return notes
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether each `tick` saves all finished values."""
+        return self._identity is not None and self._identity.is_urgent
+
+    @property
+    def has_unsaved(self) -> bool:
+        """Whether the next `tick` may have values to save."""
+        return self._elements.has_unsaved
+
+    @property
+    def _is_large_loop(self) -> bool:
+        """Whether elements must not wait here, because their memory would grow with the loop."""
+        return self._frees_values and self._bytes > LARGE_LOOP_BYTES
+
+    @property
+    def _has_resumed(self) -> bool:
+        return self._copies is not CopyState.NONE
+
+    @property
+    def _watches_files(self) -> bool:
+        return self._identity is not None and self._identity.watches_files
+
+    # -- while the job runs ----------------------------------------------------------------------------
+
+    def recording(self, output: Sink) -> Sink:
+        """Return the sink for the output of the tasks. The cache saves the output of a cell without `--map`."""
+        if self._recorder is None:
+            return output
+        return self._recorder.recording(output)
+
+    def add_inputs(self, chunk: Chunk) -> None:
+        with self._lock:
+            self._elements.add_labels(chunk.labels)
+            self._bytes += chunk.size
+            self._elements.has_all_inputs = chunk.is_last
+            if chunk.description is not None:
+                self._take(chunk.description)
+                chunk.description = None
+
+    def describe(self, description: NewHashes) -> bool:
+        """Take hashes from the driver. Return whether the run may replace an attempt, for which it needs all hashes."""
+        with self._lock:
+            self._take(description)
+            if description.saves_now:
+                with self._writer.guarded():
+                    self._elements.save_all(is_last=False)
+                self._writer.write_state()
+            if not self._tracker.has_ended:
+                return False
+            return bool(self._refused) or any(not older.is_finished for older in self._comparable())
+
+    def _take(self, description: NewHashes) -> None:
+        if self._is_settled:  # another kernel has attached the run
+            return
+        if self._identity is None and (identity := description.identity) is not None:
+            self._identity = identity
+            access = self._access(identity.folder, is_copy=identity.is_copy)
+            self._elements.identify(identity, access, self._recorder)
+            self._writer.signature = identity.signature
+            if self._writer.exists:
+                self._writer.write_state()
+            if not identity.resumes:
+                self._find_refused()
+        if self._identity is not None:  # an interrupt may have lost the first description
+            self._elements.add_keys(description)
+            self._exhausted = description.exhausted
+            self._dismiss_refused(description)
+
+    def add(self, piece: Piece, outcome: Outcome, workers: int = 1, *, has_reader: bool = True) -> None:
+        """Take ended elements. The run has had up to this many `workers` at once.
+
+        Without a reader, even cheap values are saved, because only that frees their memory.
+        """
+        seconds = sum(outcome.seconds[piece.offset : piece.offset + len(piece.indices)])
+        report = outcome.reads
+        if report is not None:
+            self._work_s += seconds
+        if seconds > 0:  # the time of a crashed element is NaN
+            self._writer.work_s += seconds
+        if piece.origin in (Origin.RESUMED, Origin.EARLIER):
+            self._copies = CopyState.UNSAVED
+        if not piece.indices:
+            return
+        with self._lock:
+            self._bytes += outcome.size
+            if self.problem and not self._watches_files:
+                self._elements.skip(piece, report)
+                return
+            self._elements.waiting.append((piece, report))
+            if (
+                self._may_skip
+                and has_reader
+                and report is not None
+                and is_cheaper_to_repeat(outcome, workers)
+            ):
+                self._cheap.add(report.batch)
+            elif report is not None:  # the first part of this batch may have been cheap
+                self._cheap.discard(report.batch)
+            if self._is_large_loop and self._cheap:
+                self._elements.skip_batches(self._cheap)
+                self._cheap.clear()
+
+    def places_of(self, indices: Sequence[int]) -> list[ValueOnDisk]:
+        """Return the segments with the values of a piece, or [] unless the disk has them all."""
+        with self._lock:
+            return self._elements.places_of(indices)
+
+    def tick(self) -> None:
+        """Save what is due. The job calls this at least before each report."""
+        self._writer.save_first_failure()
+        self._fill_cache()
+        has_large_backlog = self._is_large_loop and self._bytes - self._bytes_at_save > LARGE_LOOP_BYTES
+        if not (self.is_urgent or has_large_backlog) and time.monotonic() < self._due:
+            return
+        self._due = time.monotonic() + SAVE_S
+        self._bytes_at_save = self._bytes
+        with self._lock, self._writer.guarded():
+            self._save_affordable()
+        if self._writer.exists or self._is_worth_listing:
+            self._writer.renew_state()
+
+    def _fill_cache(self) -> None:
+        """The user has asked for the cache, so it gets all values at once, whatever that costs."""
+        identity = self._identity
+        if identity is None or identity.cache is None:
+            return
+        with self._lock, self._writer.guarded():
+            elements = self._elements
+            assert elements.cache is not None
+            elements.stamp_some(sys.maxsize)
+            if identity.is_urgent:
+                elements.cache.flush()
+
+    @property
+    def _is_worth_listing(self) -> bool:
+        """Whether the list of runs needs this run on the disk. Otherwise a fixed run would still look failed."""
+        previous = self._previous
+        follows_failure = previous is not None and previous.run.state != "done" and not previous.run.is_active
+        is_notable = self._tracker.seconds >= QUICK_S or follows_failure or self._tracker.has_failed
+        return self._is_listed and is_notable
+
+    def _save_affordable(self) -> None:
+        """Save for one turn. Unless the user has asked for it, saving takes at most 5 % of the elements' own time."""
+        identity = self._identity
+        elements = self._elements
+        if self.problem and not self._watches_files:
+            elements.waiting.clear()
+        if identity is not None and self._is_large_loop:
+            elements.save_some(sys.maxsize)
+        # As long as all values are reused, they are on the disk already.
+        if identity is None or not self._work_s or self.problem:
+            return
+        if not identity.is_requested and self._work_s < SAVE_S:
+            return
+        deadline = time.monotonic() + TURN_S
+        while True:
+            seconds = TURN_S
+            if not identity.is_requested:
+                seconds = min(seconds, self._work_s / SLOW_SHARE - self._spent_s)
+            began = time.thread_time()
+            count = elements.save_some(max(0, int(1 + seconds / self._element_s)))
+            if not count:
+                break
+            seconds = time.thread_time() - began
+            self._spent_s += seconds
+            self._element_s = max(seconds / count, self._element_s / 4)
+            if time.monotonic() > deadline and not identity.is_urgent:
+                self._due = 0.0
+                break
+        if self._copies is CopyState.UNSAVED and elements.has_all_inputs and not elements.has_unsaved:
+            self._copies = CopyState.SAVED
+            self._replace_older(is_success=False)
+
+    def end(self) -> bool:
+        """The job has ended. Return whether `settle` has work to do, so that the driver must wait for it."""
+        writer = self._writer
+        older = writer.older_attempts()[:MAX_COMPARED]
+        if older:
+            self._previous = older[0].read()
+        with self._lock:
+            if self._tracker.status is Status.REFUSED and self._elements.stamper is not None:
+                self._elements.stamper.files.distrust()
+        self._fill_cache()
+        if writer.exists or self.is_urgent:
+            with self._lock, writer.guarded():
+                self._save_affordable()
+        self.update_state()
+        writer.store.expire()
+        with_values = read_all(folder for folder in older if _has_values(folder))
+        may_replace = any(run.state.signature and not run.is_finished for run in with_values)
+        return writer.exists or self._has_resumed or self._watches_files or may_replace
+
+    def update_state(self) -> None:
+        if self._writer.exists or self._is_worth_listing:
+            self._writer.write_state()
+
+    # -- after its end ---------------------------------------------------------------------------------
+
+    def settle(self, is_success: bool, refs: Sequence[ObjectRef]) -> Saved:
+        """Save or remove the values, now that a driver has received the end of the run.
+
+        `refs` are the results of a cell without `--map`.
+        """
+        writer = self._writer
+        with self._lock:
+            if self._is_settled:
+                return Saved()
+            elements = self._elements
+            notes = []
+            files = None
+            with writer.guarded():
+                if self._watches_files:
+                    elements.stamp_all(is_last=True)
+                    files = elements.watched_files()
+                if is_success:
+                    self._finish(refs)
+                elif (
+                    self._tracker.status is Status.REFUSED
+                ):  # resume must not trust the values of such a loop
+                    if writer.size:
+                        writer.truncate(0)
+                elif not refs:
+                    self._save_rest()
+                    self._is_complete = not (self.problem or elements.has_omitted or elements.has_skipped)
+                    notes = [f"Not saved for resume: {reason}." for reason in elements.reasons]
+            with contextlib.suppress(OSError):
+                self._replace_older(is_success)
+                if writer.exists:
+                    self._remove_oldest()
+            self.update_state()
+            if not self._needs_fetch:  # its kernel has only refs, so its values must not be evicted
+                writer.mark(RECEIVED)
+            if not self._is_complete:
+                writer.mark(RELEASED)
+            self._is_settled = True
+            notes += self.notes
+            self._identity = None
+            self._elements = ElementSaver(self._session, writer)  # the old one has inputs and values
+            return Saved(
+                elements.resumable > 0 or self._has_resumed,
+                notes,
+                files,
+                elements.resumable,
+                elements.has_skipped,
+            )
+
+    def _save_rest(self) -> None:
+        elements = self._elements
+        elements.save_all(is_last=True)
+        elements.save_without_hashes([piece for piece, _report in elements.waiting])
+
+    def _bytes_after_success(self, refs: Sequence[ObjectRef]) -> float:
+        """Return how many bytes of values a successful run keeps."""
+        resumes = self._identity is not None and self._identity.resumes
+        # A quick repair replaces an attempt that may have taken all night.
+        if self._has_resumed or (resumes and self._work_s >= CHEAP_S):
+            return math.inf
+        if self._needs_fetch and self._is_complete:  # a later kernel has attached it, and has only refs
+            return math.inf
+        if self._needs_fetch and self._needs_replay:  # resume also needs an incomplete run
+            return math.inf
+        is_long = self._is_listed and self._tracker.seconds > LONG_S
+        if is_long and sum(map(size_of, refs)) < FINISHED_BYTES:
+            return FINISHED_BYTES
+        return 0
+
+    def _finish(self, refs: Sequence[ObjectRef]) -> None:
+        """Save or remove the values of a successful run."""
+        writer = self._writer
+        identity = self._identity
+        most_bytes = self._elements.most_bytes = self._bytes_after_success(refs)
+        if most_bytes and not self._is_complete:
+            self._save_rest()
+            self._is_complete = self._save_results(refs) and not self._elements.has_skipped
+        if writer.size >= most_bytes:
+            self._is_complete = False
+            if writer.size:
+                writer.truncate(int(most_bytes))
+        if writer.size and identity is not None and identity.resumes and identity.is_script:
+            this_script.hold(writer.folder)
+        # The manifests of a resumed run record its writes, which are no changes for the remaining older values.
+        if writer.size or self._has_resumed or not writer.exists:
+            return
+        if self._is_worth_listing:
+            writer.folder.remove_file(MANIFESTS)
+        else:
+            writer.remove()
+
+    def _save_results(self, refs: Sequence[ObjectRef]) -> bool:
+        """Save the results of a cell without `--map`, if it is one. Return whether nothing of the run is missing."""
+        results = saved_results(self._session, refs)
+        if results is None:
+            return False
+        if results:
+            self._writer.append(segments.pack(Attachment(segments.RESULTS, results)))
+        return not (self.problem or self._elements.has_omitted)
+
+    def keep(
+        self,
+        labels: Sequence[Sequence[object] | Rows],
+        pieces: Sequence[Piece],
+        refs: Sequence[ObjectRef],
+        log: TaskLog,
+    ) -> bool:
+        """Save all results for a later kernel. Return whether the disk has them."""
+        writer = self._writer
+        with self._lock, writer.guarded():
+            if self._is_complete and writer.folder.has(VALUES):
+                return True
+            if self._needs_replay and writer.size and (self._is_settled or self._is_complete):
+                # A second save would lack the hashes and the freed values. It could also revive a replaced attempt.
+                return self._is_complete
+            self._is_complete = False
+            if self._watches_files:  # the cache must be complete even if the run cannot be written
+                self._elements.stamp_all(is_last=True)
+            writer.problem = ""  # the user may have made space
+            writer.exists = False  # or may have cleared this run
+            writer.create()
+            elements = self._elements
+            if self._is_settled:
+                if self._tracker.has_failed and writer.size and not refs:
+                    return False  # it has saved what it can, or a newer attempt has replaced it
+                writer.truncate(0)
+                # Otherwise the run could evict its own values.
+                writer.folder.remove_file(RECEIVED)
+                elements = ElementSaver(self._session, writer)
+                for chunk in labels:
+                    elements.add_labels(chunk)
+            try:
+                elements.save_all(is_last=True)
+                elements.save_without_hashes(pieces)
+                if self._save_results(refs) and not elements.has_omitted:
+                    output = [(entry.kind, entry.text, entry.pid) for entry in log.entries]
+                    writer.append(segments.pack(Attachment(segments.OUTPUT, output)))
+                    writer.folder.remove_file(RELEASED)
+                    writer.folder.sync()
+                    self._is_complete = True
+            finally:
+                if self._is_settled and not self._needs_fetch:
+                    writer.mark(RECEIVED)
+            self._replace_older(is_success=False)
+        if not self._is_complete:  # the list of runs must not suggest that its results are safe
+            writer.problem = (
+                writer.problem or "The results are not saved. They may contain refs or actor handles."
+            )
+            writer.write_state()
+        return self._is_complete
+
+    def await_writes(self) -> None:
+        self._needs_fetch = True
+
+    def mark_received(self) -> None:
+        self._needs_fetch = False
+        self._writer.mark(RECEIVED)
+
+    def release(self) -> None:
+        """Record that `%rustray attach` need not bring this run to a later kernel."""
+        self._writer.mark(RECEIVED)
+        self._writer.mark(RELEASED)
+
+    # -- older attempts --------------------------------------------------------------------------------
+
+    def _find_refused(self) -> None:
+        for folder in self._writer.older_attempts():
+            if folder.has(REFUSED) and _has_values(folder):
+                with contextlib.suppress(OSError):  # resume cannot read it either
+                    self._refused[folder] = set(segments.saved_inputs(folder))
+
+    def _dismiss_refused(self, description: NewHashes) -> None:
+        """The user has answered a ResumeError with this run. Attempts with only other inputs are not concerned."""
+        for folder, saved in list(self._refused.items()):
+            names = (name for inputs in description.inputs for name in inputs.names)
+            if not saved.isdisjoint(map(segments.input_id, names)):
+                del self._refused[folder]
+                with contextlib.suppress(OSError):  # resume then refuses it again
+                    folder.mark(DISMISSED)
+
+    def _comparable(self) -> Iterator[StoredRun]:
+        """Yield the ended attempts that have values, and the same variables."""
+        if self._identity is None:
+            return
+        own = self._identity.signature
+        resumed = (*self._identity.resumed, *(self._exhausted or ()))
+        for position, folder in enumerate(self._writer.older_attempts()):
+            is_resumed = folder.name.endswith(resumed)
+            if not ((is_resumed or position < MAX_COMPARED) and _has_values(folder)):
+                continue
+            # After a failure, replacing only saves space. A loop of tiny failing maps must stay quick.
+            if (
+                self._tracker.has_failed
+                and position
+                and not is_resumed
+                and folder.size_of(VALUES) < SMALL_BYTES
+            ):
+                continue
+            older = folder.read()
+            if older is None or older.run.is_active or (signature := older.state.signature) is None:
+                continue
+            is_equal = compare_variables(signature.variables, own.variables).state is State.SAME
+            if is_resumed or (is_equal and is_same_program(signature, own)):
+                yield older
+
+    def _remove_oldest(self) -> None:
+        """Remove the cheap attempts just beyond `MAX_ATTEMPTS`. An optimiser may run thousands of tiny failing maps.
+
+        A few positions are enough, because each attempt passes them as newer ones arrive.
+        """
+        for older in read_all(self._writer.older_attempts()[MAX_ATTEMPTS : MAX_ATTEMPTS + 5]):
+            is_cheap = older.is_received and older.run.kind == "map" and older.state.work_s < CHEAP_S
+            if (is_cheap or not older.size) and not older.run.is_active:
+                older.folder.remove()
+
+    def _replace_older(self, is_success: bool) -> None:
+        """Remove the values of each older attempt whose inputs all have values in this run.
+
+        These values must be on the disk first. Only after a success is the driver's copy enough to replace an
+        unsuccessful attempt.
+        """
+        writer = self._writer
+        on_disk = functools.cache(lambda: segments.saved_addresses(writer.folder))
+        in_driver = functools.cache(self._elements.all_addresses)
+        for older in self._comparable():
+            if older.is_finished and not writer.size:
+                continue
+            # A script may run replicates, which have equal inputs and variables. One must not replace the others.
+            may_be_replicate = older.hold or (self._exhausted is not None and not older.has_succeeded)
+            if may_be_replicate and older.run.id not in (self._exhausted or ()):
+                if is_success and older.is_orphan and segments.saved_addresses(older.folder) <= in_driver():
+                    this_script.adopt(older)  # so the normal end of this script finishes it
+                continue
+            addresses = segments.saved_addresses(older.folder)
+            if not (addresses or older.is_received):  # its values have no hashes, and wait for a kernel
+                continue
+            if is_success and not older.has_succeeded:
+                if addresses <= in_driver():
+                    writer.replace(older.folder)
+            elif addresses <= on_disk():
+                writer.folder.sync()
+                writer.replace(older.folder)
+
+
+def _has_values(folder: RunFolder) -> bool:
+    """Return whether an attempt has values that count. No run replaces dismissed values, so the user can compare."""
+    return folder.has(VALUES) and not folder.has(DISMISSED)

@@ -1,0 +1,515 @@
+"""The driver's view of one map: its inputs, its values and its progress. `progress` has the texts for it."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import threading
+import time
+from array import array
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Protocol
+
+from rustray._base.errors import RustRayError
+from rustray._base.errors.error_packing import pack_system_error
+from rustray._base.model.runs import RunState
+from rustray._base.text import counted
+from rustray._base.wire.messages.tasks import Notice, Printed
+from rustray._integrations.blocks import Blocks
+from rustray._maps import input_names, stored_values
+from rustray._maps.failures import FailureGroups, find_pattern
+from rustray._maps.records import (
+    Item,
+    KeptInputs,
+    Layout,
+    Origin,
+    Outcome,
+    Piece,
+    Report,
+    ResumeHint,
+    Status,
+    StoredValue,
+    StoredValueReader,
+    decode,
+    placeholder_label,
+    stays_stored,
+)
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.records import INLINE_LIMIT
+from rustray._runtime.console.output import plain_text
+from rustray._runtime.console.repeated_warnings import RepeatedWarnings
+from rustray._runtime.fingerprints.files.stamps import Stamps
+
+MISSING: Any = object()
+"""Stands for the value of an element that has failed or has not ended."""
+_FORGOTTEN = "(not kept)"
+MAX_OUTPUTS = 500
+"""The driver keeps the output of at least this many recent elements, and of this many early failures."""
+OUTPUT_CHARS = 2000
+"""The driver keeps this many characters from the end of an element's output."""
+
+
+class OrderedOutput(Protocol):
+    """Shows the output of a plain loop: see `cells.loop_output.LoopOutput`."""
+
+    def take(self, notice: Notice) -> bool: ...
+    def on_report(self) -> None: ...
+    def waiting_note(self, now: float) -> str: ...
+
+
+class MapState:
+    """All that the driver knows about one map. Other code reads its attributes, but only its methods change them.
+
+    One thread calls these methods, except for `add_output`, `keep_output` and `is_repeated_warning`.
+
+    Attributes
+    ----------
+    inputs
+        The inputs that were read so far. For a dict or a groupby, their keys.
+    index
+        The index of the inputs if they are a pandas Series, or None. `to_pandas` keeps it.
+    values, seconds
+        The value and the run time for each of these inputs. An element without a value has `MISSING`.
+    errors
+        The packed errors, by the index of their element.
+    keeps_stored
+        Whether large values stay in the object store until the user reads them, as with `block=False`.
+    has_stored
+        Whether `values` contains a `StoredValue`.
+    is_on_server
+        Whether some stored values may still be only on the server of an `ssh://` notebook.
+    saved_id
+        The id of the run in which that server has saved the values on its disk, or "".
+    order
+        The indices of each piece, in the order of arrival.
+    report
+        The last report of the owner, without pieces.
+    problem
+        An error of the map as a whole, such as an error of the iterator.
+    is_cut_short
+        Whether the map was stopped from elsewhere, such as the sidebar, while its caller waited for all results.
+    changed
+        The condition that is notified after each piece, and at the end.
+    cancel
+        The function that stops the map.
+    repeat
+        The function that runs an input with its index again, so that the user can debug a failure. It may be None.
+    confirm_writes
+        The function that notifies the owner that the notebook has carried out all writes of a loop.
+    counts
+        The number of values from each origin.
+    saved_s, recent_s
+        The total run time of the reused values, and the run times of the latest computed values.
+    files
+        The `Piece.files` of all pieces.
+    watched
+        The files on which saved values depend.
+    outputs
+        The end of the text that some elements have printed, by index. The thread that shows output writes it.
+    warnings
+        The counts of the elements' warnings in a notebook. The same thread writes them.
+    loop_output
+        While a plain loop runs in the foreground, the object that shows its output. Otherwise None.
+    card_cell
+        The id of the notebook cell that shows the card, or None. A console does not update its card, so it has none.
+    written, is_written_early
+        The number of first iterations of a loop that this kernel has written early, and whether the workers must keep
+        its pace, because the values are large.
+    run_id
+        The id of the run, or "" for unpickled results.
+    memory_advice
+        The note for a loop that cannot write early, if its values turn out to be very large. Otherwise "".
+    recording_s
+        The part of `seconds` in which the workers of a loop have checked and encoded its writes.
+    """
+
+    def __init__(
+        self, layout: Layout, started: float, ended: float | None = None, *, keeps_stored: bool = False
+    ) -> None:
+        self.layout = layout
+        self.inputs: Sequence[Any] = KeptInputs() if layout.total is None else []
+        self.index: Any = None
+        self.values: list[Any] = []
+        self.seconds = array("d")
+        self.errors: dict[int, bytes] = {}
+        self.keeps_stored = keeps_stored
+        self.has_stored = False
+        self.is_on_server = False
+        self.saved_id = ""
+        self.run_id = ""
+        self.result_bytes = 0
+        self._stored_values = StoredValueReader()
+        self.order: list[Sequence[int]] = []
+        self.report = Report()
+        self._notes: dict[str, None] = {}  # an ordered set
+        self.problem: BaseException | None = None
+        self.is_cut_short = False
+        self.has_ended = False
+        self.changed = threading.Condition()
+        self.cancel: Callable[[], object] = lambda: None
+        self.repeat: Callable[[Any, int], object] | None = None
+        self.confirm_writes: Callable[[], object] = lambda: None
+        self.counts: Counter[Origin] = Counter()
+        self.resume_hint = ResumeHint()
+        self.can_write_later = True
+        self.files: dict[int, Stamps] = {}
+        self.watched: set[str] = set()
+        self.started = started
+        self._ended = ended
+        self.saved_s = 0.0
+        self.recent_s: deque[float] = deque(maxlen=200)
+        self.failures = FailureGroups()
+        self._patterns: dict[tuple[int, int], str] = {}
+        self.outputs: dict[int, str] = {}
+        self.warnings = RepeatedWarnings()
+        self.loop_output: OrderedOutput | None = None
+        self.card_cell: str | None = None
+        self._leftovers: Any = None
+        self.written = 0
+        self.is_written_early = False
+        self.memory_advice = ""
+        self.recording_s = 0.0
+        self._has_all_inputs = True
+        self._snapshot_guard: Callable[[], bool] | None = None
+
+    @classmethod
+    def restored(
+        cls,
+        layout: Layout,
+        inputs: list[object],
+        values: dict[int, object],
+        errors: dict[int, bytes],
+        index: object,
+    ) -> MapState:
+        """Return the state of unpickled results. `values` and `errors` are by the index of their element."""
+        state = cls(layout, started=0.0)
+        state.add_inputs(inputs, index)
+        state.values = [values.get(position, MISSING) for position in range(len(inputs))]
+        state.errors = errors
+        state.order = [[*values, *errors]]
+        state.counts[Origin.COMPUTED] = len(values)
+        is_complete = len(values) + len(errors) == len(inputs)
+        state.end(Status.DONE if is_complete else Status.STOPPED)
+        return state
+
+    # -- inputs and values -----------------------------------------------------------------------------
+
+    def add_inputs(self, inputs: Sequence[object], index: object = None) -> None:
+        if index is not None:
+            self.index = index
+        self.values += [MISSING] * len(inputs)
+        self.seconds += array("d", [float("nan")]) * len(inputs)
+        if isinstance(inputs, range | Blocks) and len(inputs) == self.layout.total:
+            self.inputs = inputs  # a list of its items would take as long as tiny calls
+        elif inputs:
+            assert isinstance(self.inputs, list | KeptInputs)
+            self.inputs.extend(inputs)
+
+    def keep_input(self, index: int, value: object) -> None:
+        """Replace the description of an iterator's large input by the input itself."""
+        assert isinstance(self.inputs, KeptInputs)
+        self.inputs[index] = value
+
+    def forget_inputs(self, indices: Sequence[int]) -> None:
+        """Free the inputs that an iterator has given to these ended elements, unless they have failed."""
+        if isinstance(self.inputs, KeptInputs):
+            self._has_all_inputs = False
+            for index in indices:
+                if index not in self.errors:
+                    self.inputs.data[index] = _FORGOTTEN
+
+    def drop_writes(self, indices: range) -> None:
+        """Free the writes of these iterations, because the notebook has carried them out."""
+        kept = len(self.layout.outputs) + 1
+        for index in indices:
+            row = self.values[index]
+            if type(row) is tuple:
+                self.values[index] = row[:kept]
+            elif type(row) is StoredValue and self.layout.has_only_writes:
+                self.values[index] = None, True
+        self._stored_values = StoredValueReader()  # the old one has the items of a whole batch
+
+    def set_written(self, count: int, *, is_writing: bool) -> None:
+        self.drop_writes(range(self.written, count))
+        self.written = count
+        self.is_written_early = is_writing
+
+    def add_piece(self, piece: Piece, outcome: Outcome) -> None:
+        """Record finished elements. After an interrupt, the call can be repeated if `order` has not grown yet."""
+        indices = piece.indices
+        errors = dict(piece.errors)
+        part = slice(piece.offset, piece.offset + len(indices))
+        values = outcome.values[part]
+        seconds = outcome.seconds[part]
+        self.result_bytes += outcome.size
+        self.recording_s += outcome.recording_s
+        if errors or outcome.size:
+            self._unpack(piece, values, errors)
+        elif not outcome.is_plain:
+            values = list(map(decode, values))
+        if outcome.leftovers is not None and values[-1] is not MISSING:
+            self._leftovers = outcome.leftovers
+            self._leftovers.stored = piece.waiting
+            if type(values[-1]) is not StoredValue:
+                self._leftovers.connect(values[-1])
+        if type(indices) is range:
+            self.values[indices.start : indices.stop] = values
+            self.seconds[indices.start : indices.stop] = seconds
+        else:
+            for index, value, spent in zip(indices, values, seconds, strict=True):
+                self.values[index] = value
+                self.seconds[index] = spent
+        self.errors |= errors
+        self.files.update(piece.files)
+        self.failures.add(errors)
+        with self.changed:
+            self.order.append(indices)
+            self.counts[piece.origin] += len(indices) - len(errors)
+            self.changed.notify_all()
+        if piece.origin is not Origin.COMPUTED:
+            self.saved_s += sum(seconds)
+        elif not errors:
+            self.recent_s += seconds[-50:]
+
+    def _unpack(self, piece: Piece, values: list[object], errors: dict[int, bytes]) -> None:
+        """Decode the values of a piece in place. If a value cannot be unpickled, add its error to `errors`."""
+        for position, (index, item) in enumerate(zip(piece.indices, values, strict=True)):
+            is_kept = self.keeps_stored and stays_stored(item, self.result_bytes)
+            # `decode` copies a small value. Right before its write, the copy can reuse the memory of the last one.
+            # The copies of a whole batch would need new pages, which doubles the time of the kernel.
+            is_copied_later = self.is_written_early and type(item) is Item and item.size < INLINE_LIMIT
+            if index in errors:
+                values[position] = MISSING
+            elif type(item) is StoredValue:  # a cell server has kept the value
+                self.has_stored = self.is_on_server = True
+            elif (is_kept or is_copied_later) and isinstance(piece.outcome, ObjectRef):
+                values[position] = StoredValue(piece.outcome, piece.offset + position)
+                self.has_stored = True
+            else:
+                try:
+                    values[position] = decode(_detached(item) if self.layout.loop else item)
+                except RustRayError as error:
+                    values[position] = MISSING
+                    errors[index] = pack_system_error(error)
+
+    def add_output(self, printed: Printed) -> str:
+        """Call `keep_output` for the output of an element. Return the name of its source, such as "fit i=5"."""
+        index = printed.element
+        if index is None:
+            return self.layout.name
+        self.keep_output(index, printed)
+        # Naming an input runs the user's `__repr__`. Its error must not end the thread that receives all messages.
+        with contextlib.suppress(Exception):
+            return f"{self.layout.name} {self.name_of(index)}"
+        return f"{self.layout.name} element {index}"
+
+    def keep_output(self, index: int, printed: Printed) -> None:
+        """Keep the output of an element, because it may fail."""
+        outputs = self.outputs
+        outputs[index] = (outputs.get(index, "") + plain_text(printed.kind, printed.text))[-OUTPUT_CHARS:]
+        if len(outputs) > 3 * MAX_OUTPUTS:
+            failed = sorted(element for element in outputs if element in self.errors)
+            self.outputs = {
+                element: outputs[element] for element in failed[:MAX_OUTPUTS] + list(outputs)[-MAX_OUTPUTS:]
+            }
+
+    def is_repeated_warning(self, printed: Printed) -> bool:
+        """Count a warning of an element, and return whether another element has shown it already."""
+        return self.warnings.is_repeated(printed)
+
+    def value(self, index: int) -> Any:
+        """Return the value of an element, or `MISSING`. Each call unpickles a `StoredValue` again."""
+        value = self.values[index]
+        if type(value) is not StoredValue:
+            return value
+        with stored_values.naming_saved_run(self.saved_id):
+            value = self._stored_values.load(value)
+        if self._leftovers is not None and index == len(self.values) - 1:
+            self._leftovers.connect(value)
+        return value
+
+    def take_leftovers(self) -> Any:
+        """Return `Outcome.leftovers` once, or None if no worker has finished the last iteration of a plain loop."""
+        leftovers = self._leftovers
+        self._leftovers = None
+        return leftovers
+
+    def download(self) -> None:
+        """Copy the values that are only on a server into the object store of this machine."""
+        if self.is_on_server:
+            with stored_values.naming_saved_run(self.saved_id):
+                stored_values.download(self.values)
+            self.is_on_server = False
+
+    def mark_saved_on_server(self, run_id: str) -> None:
+        self.saved_id = run_id
+
+    # -- what the user sees ----------------------------------------------------------------------------
+
+    def note(self, text: str) -> None:
+        """Add a sentence for the user, unless the map has it already."""
+        self._notes[text] = None
+
+    def withdraw_note(self, text: str) -> None:
+        self._notes.pop(text, None)
+
+    def set_memory_advice(self, text: str) -> None:
+        self.memory_advice = text
+
+    def forbid_later_writes(self) -> None:
+        """The writes of this loop need a block of its cell, so its error must not advise `%rustray get`."""
+        self.can_write_later = False
+
+    def set_resume_hint(self, hint: ResumeHint) -> None:
+        self.resume_hint = hint
+
+    def set_watched(self, paths: set[str]) -> None:
+        self.watched = paths
+
+    def set_loop_output(self, output: OrderedOutput | None) -> None:
+        self.loop_output = output
+
+    def set_card_cell(self, cell: str | None) -> None:
+        self.card_cell = cell
+
+    # -- the course of the run -------------------------------------------------------------------------
+
+    def set_run_id(self, run_id: str) -> None:
+        self.run_id = run_id
+
+    def start(self, cancel: Callable[[], object], repeat: Callable[[Any, int], object] | None) -> None:
+        self.cancel = cancel
+        self.repeat = repeat
+
+    def await_writes(self, confirm: Callable[[], object]) -> None:
+        self.confirm_writes = confirm
+
+    def add_report(self, report: Report) -> None:
+        """Take the owner's latest report. Its pieces must have been added."""
+        self.report = dataclasses.replace(report, pieces=())
+        if report.written > self.written and self.problem is None:
+            self.problem = RustRayError(
+                f"An earlier kernel has written the first {counted(report.written, 'iteration')} of "
+                f"{self.layout.name}, and their values have ended with it. Run its cell again with --resume."
+            )
+            self.note(str(self.problem))
+
+    def fail(self, problem: Exception) -> None:
+        self.problem = problem
+
+    def cut_short(self) -> None:
+        self.is_cut_short = True
+
+    def leave(self) -> None:
+        """Record that the job keeps its results for the next kernel, even if it has just reported its end."""
+        self.report = dataclasses.replace(self.report, status=Status.LEFT)
+
+    def stop_following(self, status: Status) -> None:
+        """Record that no further report arrives. `status` applies only if the owner has not reported an end."""
+        if self.report.status is Status.RUNNING:
+            self.report = dataclasses.replace(self.report, status=status, batches=0)
+
+    def guard_snapshot(self, has_changed: Callable[[], bool]) -> None:
+        """A loop begins its writes. `has_changed` returns whether they have changed what the workers got."""
+        self._snapshot_guard = has_changed
+
+    def differs_from_snapshot(self) -> bool:
+        return self._snapshot_guard is not None and self._snapshot_guard()
+
+    def end(self, status: Status) -> None:
+        """Make the state final, and wake the threads that wait for that. For `status`, see `stop_following`."""
+        self._snapshot_guard = None  # it keeps the variables alive
+        with self.changed:
+            self.stop_following(status)
+            self._ended = self._ended or time.time()
+            self.has_ended = True
+            self.cancel = lambda: None
+            if not self.errors:
+                self.repeat = None  # it refers to the user's function
+            self.changed.notify_all()
+
+    # -- descriptions ----------------------------------------------------------------------------------
+
+    @property
+    def notes(self) -> list[str]:
+        """The driver's sentences for the user."""
+        return list(self._notes)
+
+    @property
+    def elapsed_s(self) -> float:
+        return max(1e-6, (self._ended or time.time()) - self.started)
+
+    @property
+    def done(self) -> int:
+        """The number of elements that have a value."""
+        return self.counts.total()
+
+    @property
+    def total(self) -> int | None:
+        """The number of elements. While an iterable is still read, it is the length that it claims, or None."""
+        layout = self.layout
+        if layout.total is not None:
+            return layout.total
+        if layout.expected is not None and self.report.status is not Status.DONE:
+            return max(layout.expected, len(self.inputs))
+        return len(self.inputs) if self.has_ended else None
+
+    @property
+    def stopped(self) -> int:
+        """The number of elements that the end of the map has left without a value or an error."""
+        is_over = self.has_ended and self.report.status is not Status.LEFT
+        return (self.total or 0) - self.done - len(self.errors) if is_over else 0
+
+    @property
+    def is_success(self) -> bool:
+        return self.report.status is Status.DONE and not self.errors and self.problem is None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the map raises an error."""
+        if self.is_cut_short or self.report.status in (Status.NOT_LOADED, Status.REFUSED):
+            return True
+        return not (self.is_success or self.layout.keeps_errors)
+
+    @property
+    def run_state(self) -> RunState:
+        """The state as the list of runs names it."""
+        status = self.report.status
+        if status in (Status.RUNNING, Status.LEFT):
+            has_begun = self.report.batches or self.done or self.errors
+            return "running" if has_begun else "waiting"
+        if status is Status.LOST:
+            return "lost"
+        if status is Status.STOPPED and self.problem is None:
+            return "stopped"
+        return "done" if self.is_success else "failed"
+
+    def pattern_of(self, failed: Collection[int]) -> str:
+        """Return what the failed inputs have in common, such as "all 12 with dim=80". Return "" before the end."""
+        if self.report.status is Status.RUNNING or not self._has_all_inputs:
+            return ""
+        key = min(failed), len(failed)
+        if key not in self._patterns:  # the search reads all inputs
+            self._patterns[key] = find_pattern(failed, len(self.inputs), self._parts_of)
+        return self._patterns[key]
+
+    def _parts_of(self, index: int) -> Mapping[str, object]:
+        return input_names.parts_of(self.inputs[index], self.layout.inputs)
+
+    def arguments(self, index: int) -> dict[str, object]:
+        return input_names.arguments(self.inputs[index], self.layout.inputs)
+
+    def name_of(self, index: int) -> str:
+        if self.inputs[index] is _FORGOTTEN:
+            return placeholder_label(index)
+        return input_names.name_of(self.inputs[index], self.layout.inputs, index)
+
+
+def _detached(item: object) -> object:
+    """Let `decode` copy the smaller arrays of an iteration. As views, they would keep the largest one in memory."""
+    if type(item) is not Item or len(item.buffers) < 2:
+        return item
+    half = max(map(len, item.buffers)) / 2
+    buffers = [buffer if len(buffer) > half else memoryview(buffer).toreadonly() for buffer in item.buffers]
+    return Item(item.pickle, buffers, item.refs)

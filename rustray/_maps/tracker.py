@@ -1,0 +1,274 @@
+"""Describes one cell or map for the list of runs. It runs in the owner, so the list stays current without a kernel."""
+
+from __future__ import annotations
+
+import math
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from rustray._base.errors.file_names import with_cell_names
+from rustray._base.model.rows import MapRow
+from rustray._base.model.runs import MAX_FAILURES, Failure, Run, RunDetails, RunReport, RunState, RunUsage
+from rustray._base.text.code import ErrorKind, kind_of, short_traceback
+from rustray._base.text.usage import NOTABLE_S
+from rustray._base.wire.messages.tasks import Notice, Printed
+from rustray._maps.failures import MAX_MESSAGE, MAX_NAMED, describe, traceback_text
+from rustray._maps.progress import MAX_NOTES, failure_rows, sentences
+from rustray._maps.records import MapRequest, Status
+from rustray._maps.state import MapState
+from rustray._runtime.client.records import Sink, Task
+from rustray._runtime.client.session import Session
+from rustray._runtime.console.output import plain_text
+
+OUTPUT_CHARS = 8000
+LINE_CHARS = 1000
+TIMED_OUT = "The cell has reached its time limit."
+_NO_PROGRESS = MapRow(
+    done=0, failed=0, cancelled=0, running=0, waiting=0, total=None, rate=0.0, remaining_s=None
+)
+
+
+def _shortened(failure: Failure) -> Failure:
+    return failure._replace(source=failure.source[:LINE_CHARS], error=failure.error[:LINE_CHARS])
+
+
+class Conclusion(NamedTuple):
+    """The driver's final description of a map, which replaces the owner's counts and failures in the list of runs.
+
+    The owner unpickles nothing. So only the driver knows the names of the inputs, the error of an iterator, and the
+    values that cannot be unpickled.
+    """
+
+    done: int
+    failed: int
+    failures: list[Failure]
+    notes: list[str]
+
+    @classmethod
+    def of(cls, state: MapState, problem: BaseException | None) -> Conclusion:
+        """Describe an ended map. `problem` is an error of the map as a whole, or None."""
+        failures = []
+        if isinstance(problem, Exception):  # an interrupt is not a failure
+            line = f"{type(problem).__name__}: {problem}".partition("\n")[0]
+            text = with_cell_names("".join(traceback.format_exception(problem)))
+            failures.append(Failure("", line[:MAX_MESSAGE], short_traceback(text)))
+        patterns = []
+        for row in failure_rows(state):
+            if row.is_pattern:
+                patterns.append(f"Failed: {row.inputs}.")
+            for index in row.failed:
+                error = state.errors[index]
+                printed = state.outputs.get(index, "")
+                failures.append(
+                    Failure(state.name_of(index), describe(error), traceback_text(error), printed)
+                )
+        return cls(state.done, len(state.errors), failures[:MAX_FAILURES], [*patterns, *sentences(state)])
+
+
+class RunTracker:
+    """The entry of one run in the list of runs. The job writes it, and `RunReporter` reads it in another thread.
+
+    Parameters
+    ----------
+    stop
+        The function that stops the job without waiting.
+    awaits_delivery
+        Whether a cell server owns the job. Its results are then pending from `end` until `end_delivery`.
+
+    Attributes
+    ----------
+    progress
+        The counts of the elements, and the time left. The job sets it.
+    needs_inputs
+        Whether the run can continue only if its driver sends more inputs. The job sets it.
+    usage
+        The CPU time and memory that the tasks have used so far.
+    """
+
+    def __init__(
+        self, session: Session, request: MapRequest, stop: Callable[[], None], awaits_delivery: bool
+    ) -> None:
+        self.id = request.id
+        self.awaits_delivery = awaits_delivery
+        self.progress = _NO_PROGRESS
+        self.needs_inputs = False
+        self.usage = RunUsage()
+        self._times = Counter[float]()  # the number of elements by their seconds, with three digits
+        self._session = session
+        self._layout = request.layout
+        self._program = request.program
+        self._workspace = "" if request.ranks is None else request.ranks.workspace
+        self._stop: Callable[[], None] | None = stop
+        self.status = Status.RUNNING
+        self.started = time.time()
+        self._ended: float | None = None
+        self._failures: list[Failure] = []
+        self._kinds = Counter[ErrorKind]()
+        self._output = ""
+        self._notes: Sequence[str] = ()
+        self._reported_details: RunDetails | None = None
+        self._has_reported_end = False
+
+    def begin(self) -> None:
+        if self._program:
+            self._session.runs.begin(self)
+
+    def request_stop(self) -> None:
+        if stop := self._stop:
+            stop()
+
+    def recording(self, output: Sink) -> Sink:
+        """Return a sink that keeps the end of the text, and passes everything to `output`."""
+
+        def show(notice: Notice, name: str, task: Task | None) -> None:
+            if isinstance(notice, Printed):
+                self._output = (self._output + plain_text(notice.kind, notice.text))[-OUTPUT_CHARS:]
+            output(notice, name, task)
+
+        return show
+
+    def add_error(self, error: bytes, source: Callable[[], str]) -> None:
+        """Keep the first few errors of each kind. `source` returns the name of the input."""
+        if len(self._failures) >= MAX_FAILURES:
+            return
+        kind = kind_of(error)
+        self._kinds[kind] += 1
+        if self._kinds[kind] <= MAX_NAMED:
+            self._failures.append(Failure(source(), describe(error), traceback_text(error)))
+
+    def add_usage(self, usage: RunUsage, source: Callable[[], str]) -> None:
+        """Add the usage of one task. `source` returns the name of its input, or "" if it had several."""
+        if usage.peak_memory > self.usage.peak_memory:
+            usage = usage._replace(peak_input=source()[:LINE_CHARS])
+        self.usage = self.usage.plus(usage)
+
+    def add_times(self, seconds: Sequence[float], source: Callable[[int], str]) -> None:
+        """Add the times of some finished elements. `source` returns the name of the input with this offset."""
+        longest_s = max(seconds, default=math.nan)
+        if math.isnan(longest_s):  # no worker has measured them
+            return
+        self._times[float(f"{longest_s:.3g}")] += 1
+        if others := len(seconds) - 1:  # only quick elements share a batch, so their mean is enough
+            self._times[float(f"{(sum(seconds) - longest_s) / others:.1g}")] += others
+        if longest_s > self.usage.longest_s:
+            name = source(seconds.index(longest_s))[:LINE_CHARS] if longest_s >= NOTABLE_S else ""
+            self.usage = self.usage._replace(longest_s=longest_s, longest_input=name)
+
+    def update_usual_time(self) -> None:
+        """Compute the median for `usage`. It is too slow to do after each batch."""
+        left = self._times.total() / 2
+        for seconds, count in sorted(self._times.items()):
+            left -= count
+            if left <= 0:
+                self.usage = self.usage._replace(usual_s=min(seconds, self.usage.longest_s))
+                return
+
+    def count(self, *, done: int, failed: int, running: int) -> None:
+        self.progress = self.progress | {"done": done, "failed": failed, "running": running}
+
+    def set_notes(self, notes: Sequence[str]) -> None:
+        self._notes = notes
+
+    def end(self, status: Status, notes: Sequence[str] = ()) -> None:
+        self._stop = None  # this callback would keep the job and its results alive
+        self._ended = time.time()
+        self._notes = notes
+        self.status = status
+        self._report_end()
+
+    def conclude(self, conclusion: Conclusion) -> None:
+        if self.status is Status.RUNNING:  # the driver could not stop the job, and knows less than the job
+            return
+        self.count(done=conclusion.done, failed=conclusion.failed, running=0)
+        self._failures = conclusion.failures
+        self._notes = conclusion.notes
+        self._report_end()
+
+    def end_delivery(self) -> None:
+        self.awaits_delivery = False
+        if self._has_reported_end:  # most quick runs are delivered before their first report
+            self._report_end()
+
+    def _report_end(self) -> None:
+        if self._program:
+            self._session.runs.end(self, is_success=self._state() == "done")
+
+    def _state(self) -> RunState:
+        progress = self.progress
+        if self.status is Status.RUNNING:
+            has_begun = progress["running"] or progress["done"] or progress["failed"]
+            return "running" if has_begun else "waiting"
+        if self.status is Status.DONE and not self._failures:
+            return "done"
+        # A failure without an input has ended the whole map.
+        if self.status is Status.STOPPED and all(failure.source for failure in self._failures):
+            return "stopped"
+        return "failed"
+
+    @property
+    def has_ended(self) -> bool:
+        return self.status is not Status.RUNNING
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the run has ended without success."""
+        return self.has_ended and self._state() != "done"
+
+    @property
+    def seconds(self) -> float:
+        return max(0.0, (self._ended or time.time()) - self.started)
+
+    def describe(self) -> tuple[Run, RunDetails]:
+        state = self._state()
+        is_active = state in ("waiting", "running")
+        progress = self.progress
+        details = RunDetails(
+            [_shortened(failure) for failure in self._failures],
+            self._output,
+            [str(note)[:LINE_CHARS] for note in self._notes[:MAX_NOTES]],
+        )
+        error = ""
+        if self.status is Status.TIMED_OUT:
+            error = TIMED_OUT
+        elif details.failures:
+            error = details.failures[0].error
+        run = Run(
+            id=self.id,
+            kind="map" if self._layout.kind.shows_elements else "cell",
+            name=self._layout.name[:MAX_MESSAGE],
+            notebook=self._program,
+            state=state,
+            started=self.started,
+            seconds=self.seconds,
+            total=progress["total"],
+            done=progress["done"],
+            failed=progress["failed"],
+            running=progress["running"],
+            remaining_s=progress["remaining_s"] if is_active else None,
+            error=error,
+            workspace=self._workspace,
+            usage=self.usage,
+            first_line=self._layout.first_line,
+        )
+        return run, details
+
+    def take_report(self) -> RunReport:
+        """Return the next report for the head. While the run is active, it leaves out details that are unchanged."""
+        run, details = self.describe()
+        # The last report is complete, because a new leader may have missed earlier details.
+        is_known = run.is_active and details == self._reported_details
+        self._reported_details = details
+        # This comes before the read of `awaits_delivery`, because another thread may be in `end_delivery`.
+        self._has_reported_end = not run.is_active
+        info = self._session.info
+        return RunReport(
+            run=run,
+            details=None if is_known else details,
+            job=info["job"],
+            namespace=info["namespace"],
+            needs_inputs=self.needs_inputs,
+            is_pending=self.awaits_delivery and not run.is_active,
+        )

@@ -1,8 +1,0 @@
-"""Finds and pickles the variables that a cell returns. `_ui/notebook/variables/__init__.py` has the rules.
-
-Begin with `packing`. It finds changed variables with `digests`, and shared objects with `serialization.parts`.
-`pickles` turns the variables into *bundles*, and `buffers` stores their large arrays apart.
-`records` defines what the kernel receives.
-
-Workers import these modules, so they must not import IPython.
-"""

@@ -1,0 +1,89 @@
+"""The notes that say where the time of a cell goes."""
+
+from __future__ import annotations
+
+import ast
+
+import pytest
+
+from rustray._base.model.runs import RunUsage
+from rustray._cells.options import RemoteOptions
+from rustray._loops.compiler.locate import find_candidates, read_loop
+from rustray._loops.kernel.missing_map import ADVICE, MissingMap
+from rustray._loops.kernel.slow_lines import other_lines
+
+OPTIONS = RemoteOptions.from_parsed({})
+CELL = "data = load()\nfor x in xs: f(x)\nfor t in ts:\n    g(t)\nys = [g(y) for y in data]"
+
+
+def notes_for(portions: list[tuple[int, float]], parallel_s: float = 0) -> list[str]:
+    """Each portion has a line and its seconds. Much time passes between them."""
+    statements = ast.parse(CELL).body
+    times = other_lines(statements, read_loop(statements, find_candidates(statements)[0], OPTIONS))
+    notes = []
+    for position, (line, seconds) in enumerate(portions):
+        times.begin(1000 * position)
+        notes.append(times.sample(1000 * position + seconds, line, parallel_s))
+    return list(filter(None, notes))
+
+
+@pytest.mark.parametrize(
+    ("portions", "text"),
+    [
+        ([(3, 1), (4, 2)] * 9, "`for t in ts` in line 3"),
+        ([(5, 6)], "`for y in data` in line 5"),
+        ([(1, 4.9), (4, 0.2)], "Only the loop in line 2"),
+    ],
+)
+def test_the_slowest_part_is_named_once(portions: list[tuple[int, float]], text: str) -> None:
+    (note,) = notes_for(portions)
+    assert text in note
+
+
+@pytest.mark.parametrize(
+    ("portions", "parallel_s"),
+    [([(1, 4)], 0), ([(4, 4)], 1), ([(4, 50)], 60), ([(4, 0.01)] * 99, 0), ([(1, 4), (5, 4)], 9)],
+)
+def test_lines_that_take_a_small_share_get_no_note(
+    portions: list[tuple[int, float]], parallel_s: float
+) -> None:
+    assert notes_for(portions, parallel_s) == []
+
+
+@pytest.fixture(autouse=True)
+def new_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MissingMap, "has_advised", False)
+
+
+def map_advice(cell: str, seconds: float = 20, cores: float | None = 1) -> list[str]:
+    usage = None if cores is None else RunUsage(cpu_seconds=cores * seconds)
+    return MissingMap(ast.parse(cell).body, OPTIONS, {}).notes(seconds, usage)
+
+
+LOOP = "for x in xs: ys.append(f(x))"
+
+
+def test_map_is_mentioned_once_in_a_kernel() -> None:
+    assert [map_advice(LOOP), map_advice(LOOP)] == [[ADVICE], []]
+
+
+@pytest.mark.parametrize(("seconds", "cores"), [(9, 1), (20, 1.9), (20, None)])
+def test_map_is_mentioned_only_after_a_long_time_on_one_core(seconds: float, cores: float | None) -> None:
+    assert map_advice(LOOP, seconds, cores) == []
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "fit(data)",
+        "while f(): pass",
+        "for x in xs:\n    if f(x): break",
+        "for t in ts: u = advance(u)",
+        "for t in ts: u[t + 1] = advance(u[t])",
+        "for k in ks: u[k] = k\nfor t in ts: u = advance(u)",
+        "for x in xs:\n    model.fit(x)\n    ys.append(model.score(x))",
+        "for x in xs:\n    optimizer.zero_grad()\n    loss = model(x)\n    loss.backward()\n    optimizer.step()",
+    ],
+)
+def test_map_is_not_mentioned_if_it_would_be_refused(cell: str) -> None:
+    assert map_advice(cell) == []

@@ -1,0 +1,82 @@
+"""A run that is too large for the disk, or for the memory of its resume."""
+
+from __future__ import annotations
+
+import math
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from rustray._maps.records import Item, Layout, Origin
+from rustray._maps.saved.records import Destination
+from rustray._maps.saved.writing import segments
+from rustray._maps.saved.writing import writer as writer_module
+from rustray._maps.saved.writing.portions import list_segments, load_values
+from rustray._maps.saved.writing.writer import RunWriter
+from rustray._runtime.fingerprints.files.verdicts import Evidence
+from rustray._storage.durable.record_file import FileRecord
+from rustray._storage.durable.runs import VALUES, RunStore
+
+
+@pytest.fixture
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RunStore:
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
+    return RunStore.here()
+
+
+def new_writer(store: RunStore, total: int | None, *, has_ended: bool = False, loop: str = "") -> RunWriter:
+    progress = {"total": total, "done": 2, "failed": 0}
+    tracker: Any = SimpleNamespace(progress=progress, has_ended=has_ended, started=1.0, id="0" * 32)
+    layout = Layout("sum", total, outputs=("value",), loop=loop)
+    writer = RunWriter(Destination(store, "series", "", ""), layout, tracker)
+    writer.folder.create()
+    writer.exists = True
+    return writer
+
+
+@pytest.mark.parametrize(
+    ("run", "later_mb"),
+    [
+        ({"total": 100}, 99),
+        ({"total": 1}, 0),
+        ({"total": 100, "has_ended": True}, 1),
+        ({"total": None}, 0),
+        ({"total": None, "loop": "for"}, math.inf),
+        ({"total": None, "loop": "for", "has_ended": True}, 1),
+    ],
+)
+def test_a_run_asks_for_the_space_of_all_its_values(
+    store: RunStore, monkeypatch: pytest.MonkeyPatch, run: dict[str, Any], later_mb: float
+) -> None:
+    asked = []
+    monkeypatch.setattr(writer_module, "LARGE_LOOP_BYTES", 1000)
+    monkeypatch.setattr(RunStore, "make_space", lambda *_arguments, later, exempt: asked.append(later))
+    writer = new_writer(store, **run)
+    writer.append(FileRecord({}, [bytes(10**6)]), share=writer.share_of(1, is_cut=False))
+    assert asked == [pytest.approx(later_mb * 10**6, rel=0.01)]
+
+
+def test_resume_loads_only_the_values_that_are_due(store: RunStore) -> None:
+    writer = new_writer(store, total=3)
+    for index in range(3):
+        values: list[object] = [Item(bytes([index]), [], ())]
+        segment = segments.ValueSegment(
+            [index],
+            [index],
+            values,
+            [1.0],
+            {},
+            {},
+            Origin.COMPUTED,
+            [index],
+            files=[Evidence({})],
+            first_id=10,
+        )
+        assert writer.append(segments.pack(segment))
+    places: Any = list_segments(writer.folder, store, with_values=False)[1].values
+    loaded: Any = load_values(places, store)
+    assert {value_id: item.pickle for value_id, item in loaded.items()} == {11: b"\x01"}
+    writer.folder.remove_file(VALUES)
+    assert load_values(places, store) == {}
