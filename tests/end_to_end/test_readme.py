@@ -100,7 +100,7 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     assert "2 of 3 done, 1 failed" in failed.card
     assert "run_1.csv" in failed.card + failed.error
     notebook.wait_until(lambda: "AttributeError" in (notebook.run("%rustray runs fits").value or ""))
-    assert succeed(notebook, "means").value == "[]"
+    assert succeed(notebook, "list(map(float, means))").value == "[1.0]"
     assert computed("--resume") == 1
     assert succeed(notebook, "list(map(float, means))").value == "[1.0, 2.0, 3.0]"
 
@@ -116,7 +116,7 @@ NOTES_OF_THE_DAY = {
     "data/run_1.csv AttributeError: 'DataFrame' object has no attribute 'y', at CELL:5",
     "AttributeError for data/run_1.csv",
     "To compute only the rest, run it again with --resume. You may edit the code first.",
-    "Nothing is written into means. To write the results of the 2 finished iterations: %rustray get fits",
+    "The notebook has written the first iteration into means. To write the other finished ones: %rustray get fits",
     "Resumed 2 values from the run of TIME. An earlier version of the code computed 2 of them.",
     "This is the cluster of the previous kernel. To get its results: %rustray attach",
     "rustray: From the cache: computed on TIME, in TIME.",
@@ -138,7 +138,7 @@ def notes_in(notebook: Notebook) -> set[str]:
                 for line in card.splitlines()[1:]
                 if not re.match(r"  (for .*: )?(done|failed) after ", line)
             ]
-    of_cells_and_ipython = re.compile(r"\) computing$|^/|already loaded|%reload_ext")
+    of_cells_and_ipython = re.compile(r"^computing$|^/|already loaded|%reload_ext")
     lines = [line for line in lines if not of_cells_and_ipython.search(line)]
     lines = [re.sub(r"[\d.]+ (ms|s|min( \d+ s)?)\b|\w{3} \d+ \d\d:\d\d:\d\d", "TIME", line) for line in lines]
     lines = [re.sub(r"cell_\d+|Cell In\[\d+\]", "CELL", line) for line in lines]

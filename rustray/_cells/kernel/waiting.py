@@ -121,7 +121,7 @@ class LoopVariables(WaitingGroup):
     def advice(self, name: str) -> str:
         if self.is_stored:
             return super().advice(name)
-        return f"`{name}` existed only in the iterations of the loop {self.cell}. {self.summary.text}"
+        return f"The loop {self.cell} has left no value for `{name}`. {self.summary.text}"
 
 
 def fetch_variable(bundles: list[Bundle], position: int) -> Bundle:

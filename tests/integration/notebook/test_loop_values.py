@@ -33,7 +33,8 @@ def wait_for_two_workers():
         shown = run_fresh(notebook, cell, line="%%remote --map --name scratch --cache --resume", setup=setup)
         assert "input.txt and then read it" in shown.text["stderr"]
         assert shown.card.count("input.txt") == 1
-        assert notebook.run("ys, rustray_cells['scratch']._state.saved_s").value == "([], 0.0)"
+        assert notebook.run("globals().get('ys', [])").value == "[]"  # the refusal removes early writes
+        assert notebook.run("rustray_cells['scratch']._state.saved_s").value == "0.0"
 
 
 def test_a_command_does_not_run_without_a_variable_of_a_loop(notebook: Notebook) -> None:
