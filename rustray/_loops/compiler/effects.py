@@ -7,6 +7,7 @@ sees the state of modules and compiled code. So it answers no only for calls tha
 from __future__ import annotations
 
 import ast
+import builtins
 import contextlib
 import io
 import logging
@@ -214,6 +215,11 @@ class Effects:
                 return type(value) in (list, dict, set) and not hasattr(value, method)
         return False
 
+    def _is_undefined(self, call: ast.Call) -> bool:
+        """The same holds for `maxx(best, y)`. It keeps its weight, which is also asked before the cell has run."""
+        known = self.scope.notebook, self.scope.own, vars(builtins)
+        return isinstance(call.func, ast.Name) and not any(call.func.id in names for names in known)
+
     def may_have_effects(self, *statements: ast.stmt) -> bool:
         """Return whether code may change files, modules or compiled objects that the lines after it use."""
         for call in calls_in(*statements):
@@ -222,7 +228,7 @@ class Effects:
                 return True
             is_numerical = package_of(self.scope.function(call)) in _COMPUTING
             only_computes = is_numerical and not (self.scope.is_whole_line(call) or _READS_FILES.search(name))
-            if self.weight(call) and not only_computes:
+            if self.weight(call) and not (only_computes or self._is_undefined(call)):
                 return True
         changed = [self._owner(part) for part in self.changes(*statements)]
         return not all(can_collect(value) or is_output(value) for value in changed)

@@ -81,6 +81,8 @@ def remove_after_refusal(space: dict[str, Any], name: str, replay: Replay) -> st
     removed = sorted(
         variable for variable in written - older - files.keys() if not variable.startswith("__cell")
     )
+    for variable in removed:
+        del space[variable]  # otherwise `%rustray get --old` would offer this value
     _remove(space, name, removed, IS_REFUSED)
     sentences = []
     if removed:

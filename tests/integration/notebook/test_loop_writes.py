@@ -76,9 +76,10 @@ for x in range(6):
     assert notebook.run("ys").value == "[0, 1, 2]"
 
 
-def test_a_typo_does_not_wait_for_later_iterations(notebook: Notebook, name: str) -> None:
-    cell = "ys = []\nfor x in range(6):\n    y = time.sleep(600 if x else 0)\n    ys.apend(y)"
-    assert notebook.run(failing(name, cell)).kind == "AttributeError"
+@pytest.mark.parametrize("line", ["ys.apend(y)", "best = maxx(best, y)"])
+def test_a_typo_does_not_wait_for_later_iterations(notebook: Notebook, name: str, line: str) -> None:
+    cell = f"ys, best = [], 0\nfor x in range(6):\n    y = time.sleep(600 if x else 0)\n    {line}"
+    assert notebook.run(failing(name, cell)).kind in ("AttributeError", "NameError")
 
 
 def test_resume_refuses_a_list_that_begins_longer(notebook: Notebook, name: str) -> None:
@@ -101,7 +102,8 @@ with open("rows", "w") as file:
         file.write("row")"""
     refusal = notebook.run(failing(name, cell)).text["stderr"]
     assert "has removed `ys`" in refusal and "new content of rows" in refusal
-    assert notebook.run("'ys' in globals()").value == "False"
+    missing = notebook.run("ys")
+    assert missing.kind == "NameError" and "--old" not in missing.text["stderr"]
 
 
 def test_the_advice_for_a_write_in_a_try_works(notebook: Notebook, name: str) -> None:
