@@ -73,7 +73,10 @@ def _ends_with_default(value: object) -> bool:
 
 def _copy_advice(inputs: Collection[str]) -> str:
     copies = "; ".join(f"{name} = copy.deepcopy({name})" for name in inputs)
-    return f"Begin the body with {copies}, and end it with results.append({min(inputs)})."
+    return (
+        f"Write `import copy; changed = []` above the loop. Begin the body with `{copies}`, and end it with "
+        f"`changed.append({min(inputs)})`. Afterwards, use these objects in place of the inputs."
+    )
 
 
 def for_changed_inputs(names: Collection[str], *, has_results: bool) -> str:

@@ -39,7 +39,7 @@ def choose_loop(statements: list[ast.stmt], options: RemoteOptions, variables: V
     """Return the first candidate, unless it is plainly quick and another one is not. Raises OptionError."""
     candidates = find_candidates(statements)
     if all(candidate.comprehension and _is_quick(candidate, variables) for candidate in candidates):
-        if advice := library_loop_advice(statements):
+        if advice := library_loop_advice(statements, variables.space):
             raise OptionError(REFUSAL_PREFIX + advice)
         if not candidates:
             raise OptionError(REFUSAL_PREFIX + NO_LOOP)

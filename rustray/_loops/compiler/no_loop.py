@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import ast
+from collections.abc import Mapping
 
 from rustray._cells.code.assigned_names import top_level
-from rustray._loops.compiler.syntax import called_name, calls_in, names_in
+from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of
 
 NO_LOOP = (
     "this cell has no `for` loop or comprehension outside of functions and `while` loops. If a function has the slow "
     "loop, move that loop into the cell. Or remove %%remote --map, and replace the loop with "
-    "results = rustray.map(f, inputs)."
+    "results = rustray.map(f, inputs). A generator expression needs brackets, as in sum([f(x) for x in xs])."
 )
 _JOBLIB = (
     "line {} has `n_jobs`, so its loop is inside joblib. Remove %%remote --map, add `import joblib, "
@@ -20,25 +21,25 @@ _OPTIONS_OF_APPLY = frozenset({"raw", "result_type", "by_row", "engine", "includ
 _WINDOWS = frozenset({"rolling", "expanding", "resample"})
 
 
-def library_loop_advice(statements: list[ast.stmt]) -> str:
+def library_loop_advice(statements: list[ast.stmt], space: Mapping[str, object]) -> str:
     """Return the advice for the first call that has its loop inside pandas or joblib, or ""."""
     for call in top_level(statements):
         match call:
             case ast.Call(ast.Attribute(table, "apply" | "progress_apply" as method), [_function]):
                 return (
                     f"line {call.lineno} calls `{method}`, so its loop is inside pandas. Write a comprehension "
-                    f"instead, {_comprehension_for(call, table)}"
+                    f"instead, {_comprehension_for(call, table, space)}"
                 )
             case ast.Call(keywords=keywords) if any(keyword.arg == "n_jobs" for keyword in keywords):
                 return _JOBLIB.format(call.lineno)
     return ""
 
 
-def _comprehension_for(call: ast.Call, table: ast.expr) -> str:
+def _comprehension_for(call: ast.Call, table: ast.expr, space: Mapping[str, object]) -> str:
     keywords = {keyword.arg: keyword for keyword in call.keywords}
     methods = set(map(called_name, calls_in(table)))
     if keywords.keys() & _OPTIONS_OF_APPLY or methods & _WINDOWS:
-        return "as in [f(row) for _, row in df.iterrows()]."
+        return "which calls the function for each of the same rows, groups or windows."
     axis = keywords.pop("axis", None)
     has_rows = axis is not None and ast.unparse(axis.value) in ("1", "'columns'")
     item = "row" if has_rows else "item"
@@ -46,11 +47,18 @@ def _comprehension_for(call: ast.Call, table: ast.expr) -> str:
         item += "_"
     value = ast.unparse(ast.Call(call.args[0], [ast.Name(item, ast.Load())], list(keywords.values())))
     source = ast.unparse(call.func).rpartition(".")[0]  # with the parentheses that it needs
-    if "groupby" in methods:
-        return f"as in `pd.Series({{label: {value} for label, {item} in {source}}})`."
+    if "groupby" in methods or type(space.get(root_of(table))).__name__.endswith("GroupBy"):
+        return (
+            f"as in `pd.Series({{label: {value} for label, {item} in {source}}})`, for one value of each group. "
+            "Each group still has its key columns, so drop them if the function uses all columns."
+        )
+    if has_rows:
+        return (
+            f"as in `pd.Series([{value} for _, {item} in {source}.iterrows()], index={source}.index)`. "
+            "If the function returns a row, use pd.DataFrame in place of pd.Series."
+        )
     # `items` and `keys` give the values of a series, and the columns of a table.
-    inputs, labels = ("iterrows()", "index") if has_rows else ("items()", "keys()")
     return (
-        f"as in `pd.Series([{value} for _, {item} in {source}.{inputs}], index={source}.{labels})`. "
-        "If the function returns a row, use pd.DataFrame in place of pd.Series."
+        f"as in `pd.Series([{value} for _, {item} in {source}.items()], index={source}.keys())`. "
+        "If the function returns a column of a table, use pd.DataFrame(...).T in place of pd.Series(...)."
     )

@@ -14,7 +14,7 @@ from rustray._loops.compiler.causes import Cause, first_cause
 from rustray._loops.compiler.effects import SAVES, Effects, is_output
 from rustray._loops.compiler.fission import Fission
 from rustray._loops.compiler.locate import Loop
-from rustray._loops.compiler.syntax import called_name, calls_in, head_of, names_in, root_of
+from rustray._loops.compiler.syntax import called_name, calls_in, head_of, names_in, replaced, root_of
 from rustray._loops.shared_parts import is_immutable
 
 _NOTHING_LEFT = "So nothing slow is left for the workers."
@@ -108,19 +108,31 @@ class Obstacle:
         if not (has_continue or has_work):
             return ""
         for test in _membership_tests([statement.test], self._cause.names):
-            key, inputs = "key", "keys"
-            if ast.unparse(test.left) == ast.unparse(loop.target):
-                key, inputs = ast.unparse(loop.target), ast.unparse(loop.iter)
+            item = ast.unparse(loop.target)
+            key = ast.unparse(self._with_definitions(test.left))
+            inputs = ast.unparse(loop.iter)
+            if key == item:
+                inputs = f"dict.fromkeys({inputs})"
             done = ast.unparse(test.comparators[0])
             advice = (
                 f"Remove the test in line {test.lineno}, and loop over the missing inputs, without repeats, as in "
-                f"`for {key} in [{key} for {key} in dict.fromkeys({inputs}) if {key} not in {done}]:`."
+                f"`for {item} in [{item} for {item} in {inputs} if {key} not in {done}]:`."
             )
+            if key != item:
+                advice += " Of several inputs with the same key, keep only the first."
             first, *rest = self._scope.statements
             if statement is not first or statement.orelse or (statement.body[:-1] if has_continue else rest):
                 advice += " Move the lines that the other inputs need too into a second loop below it."
             return advice
         return ""
+
+    def _with_definitions(self, key: ast.expr) -> ast.expr:
+        """Return `f"run{x}"` for the variable of `name = f"run{x}"`, because the `for` line does not have it."""
+        for line in reversed([line for line in self._scope.statements if line.lineno < key.lineno]):
+            match line:
+                case ast.Assign([ast.Name(variable)], value):
+                    key = replaced(key, [(name, value) for name in names_in(key) if name.id == variable])
+        return key
 
     def _keys_as_inputs(self) -> str:
         """For `key, sub = jax.random.split(key)`. One split into many keys would give other numbers."""

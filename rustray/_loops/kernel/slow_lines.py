@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from rustray._base.text import short_duration
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.compiler.locate import Loop, find_candidates, for_line
+from rustray._loops.compiler.no_loop import library_loop_advice
 from rustray._runtime.console import cells
 
 SLOW_S = 5.0
@@ -100,7 +101,7 @@ def _running_line(thread: int, file: str) -> int:
     return 0
 
 
-def other_lines(statements: list[ast.stmt], loop: Loop) -> LineTimes:
+def other_lines(statements: list[ast.stmt], loop: Loop, space: Mapping[str, object]) -> LineTimes:
     """Return the measurement for the lines above and below the parallel `loop` of a cell."""
     advice: dict[int, str] = {}
     for candidate in find_candidates(statements):
@@ -114,6 +115,10 @@ def other_lines(statements: list[ast.stmt], loop: Loop) -> LineTimes:
                 f"The slowest part is `{head}` in line {other.lineno}. To run this loop in parallel, give it a cell "
                 "of its own, with %%remote --map.",
             )
+    for statement in statements:
+        if of_library := library_loop_advice([statement], space):
+            for line in range(statement.lineno, (statement.end_lineno or 0) + 1):
+                advice.setdefault(line, f"The slow {of_library}")
     otherwise = f"Only the loop in line {loop.statement.lineno} runs in the workers."
     return LineTimes("Other lines of this cell", lambda line: advice.get(line, otherwise))
 

@@ -57,7 +57,7 @@ def run_around(
     space = shell.user_ns
     table = waiting_table(space)
     errors = []
-    times = other_lines(statements, loop)
+    times = other_lines(statements, loop, space)
     watch = contextlib.ExitStack()
 
     def run() -> object:

@@ -185,7 +185,7 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
             notebook, cell.replace("BAD", bad), line=line, setup=f"_folder = {str(own)!r}{SETUP}{setup}"
         ).error
 
-    if run_first("", "None"):
+    if run_first("", "None") or notebook.run("described(globals());").kind == "RecursionError":  # a cycle
         return "invalid"
     expected = variables(notebook)
     error = run_first(f"%%remote --map --name {name}", str(choice.randint(first_bad, 4)))
@@ -194,7 +194,7 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
     shown = notebook.run(f"%%remote --map --name {name} --resume\n{cell.replace('BAD', 'None').strip()}")
     if shown.error or "UsageError" in shown.text["stderr"]:
         assert shown.kind in ("", "ResumeError", "MapError", "NameError", "ZeroDivisionError"), shown.error
-        return f"refused: {shown.kind or shown.text['stderr'][-90:]}"
+        return shown.kind or "refused"
     assert_equal_variables(variables(notebook), expected, loop)
     return "equal after early writes" if "has written the first" in error else "equal"
 

@@ -38,6 +38,21 @@ def test_finished_keys_are_filtered_in_the_for_line(test: str, setup: str) -> No
     assert_from_workers(f"{code_in(message)[-1]} out[n] = work(n)", setup=setup, plain=cell)
 
 
+def test_a_computed_key_is_filtered_in_the_for_line() -> None:
+    cell = "for i, n in enumerate([3, 2]):\n    key = f'k{n}'\n    if key in out: continue\n    out[key] = work(i)"
+    setup = "out = {'k3': 0.5}"
+    head = code_in(refusal_of(cell, setup))[-1]
+    assert_from_workers(f"{head} key = f'k{{n}}'; out[key] = work(i)", setup=setup, plain=cell)
+
+
+def test_changed_inputs_are_collected_as_copies() -> None:
+    setup = "tanks = [Tank(), Tank()]"
+    *_, above, first, last = code_in(refusal_of("for tank in tanks: tank.drain()", setup))
+    notebook = LocalNotebook(setup)
+    notebook.run_loop(f"{above}\nfor tank in tanks: {first}; tank.drain(); {last}")
+    notebook.run_plain("tanks[0].drain()\nassert [tank.state for tank in changed] == [tanks[0].state] * 2")
+
+
 @pytest.mark.parametrize(("start", "write"), [("[]", "a.append(i / 2)"), ("np.zeros(3)", "a[i] = i / 2")])
 def test_a_stored_item_gets_a_variable(start: str, write: str) -> None:
     setup = f"a, out = {start}, []"
@@ -129,6 +144,7 @@ def test_one_private_names_all_changed_objects(cell: str) -> None:
 
 TABLE = """
 df = pd.DataFrame({'a': [1, 2, 4], 'site': list('bab'), 'day': pd.date_range('2026', periods=3)}, index=[7, 7, 5])
+sites = df.groupby('site')
 def score(row, shift=0): return work(row.a + row.day.day + shift)
 """
 
@@ -139,6 +155,7 @@ def score(row, shift=0): return work(row.a + row.day.day + shift)
         "df.apply(score, axis=1)",
         "df.progress_apply(score, axis='columns', shift=2)",
         "(df.a + 1).apply(work)",
+        "sites.a.apply(lambda a: work(a.sum()))",
         "df[[c for c in df if c == 'a']].apply(lambda item: work(item.sum()))",
         "df.groupby('site').a.apply(lambda a: work(a.sum()))",
     ],

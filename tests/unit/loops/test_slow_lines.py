@@ -13,13 +13,13 @@ from rustray._loops.kernel.missing_map import ADVICE, MissingMap
 from rustray._loops.kernel.slow_lines import other_lines
 
 OPTIONS = RemoteOptions.from_parsed({})
-CELL = "data = load()\nfor x in xs: f(x)\nfor t in ts:\n    g(t)\nys = [g(y) for y in data]"
+CELL = "data = load()\nfor x in xs: f(x)\nfor t in ts:\n    g(t)\nys = [g(y) for y in data]\ndf.apply(g)"
 
 
 def notes_for(portions: list[tuple[int, float]], parallel_s: float = 0) -> list[str]:
     """Each portion has a line and its seconds. Much time passes between them."""
     statements = ast.parse(CELL).body
-    times = other_lines(statements, read_loop(statements, find_candidates(statements)[0], OPTIONS))
+    times = other_lines(statements, read_loop(statements, find_candidates(statements)[0], OPTIONS), space={})
     notes = []
     for position, (line, seconds) in enumerate(portions):
         times.begin(1000 * position)
@@ -31,6 +31,7 @@ def notes_for(portions: list[tuple[int, float]], parallel_s: float = 0) -> list[
     ("portions", "text"),
     [
         ([(3, 1), (4, 2)] * 9, "`for t in ts` in line 3"),
+        ([(6, 6)], "line 6 calls `apply`"),
         ([(5, 6)], "`for y in data` in line 5"),
         ([(1, 4.9), (4, 0.2)], "Only the loop in line 2"),
     ],
