@@ -11,6 +11,7 @@ from rustray._base.errors import OptionError
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import magic_statements
 
+_PART_PREFIX = "__cell_part_"
 REFUSAL_PREFIX = "%%remote --map: "
 COLLECTING_METHODS = frozenset({"append", "extend", "add", "update"})
 UNPACKING_METHODS = frozenset({"extend", "update"})
@@ -201,8 +202,19 @@ def values_of(write: ast.stmt) -> list[ast.expr]:
 
 
 def without_values(write: ast.stmt) -> str:
-    """Return "grid[i, j] += ..." for `grid[i, j] += f(x)`."""
-    return ast.unparse(replaced(write, [(value, ast.Constant(...)) for value in values_of(write)]))
+    """Return "grid[i, j] += ..." for `grid[i, j] += f(x)`, because resume allows a repair of `f(x)`.
+
+    The value of `rows.append((x, y))` stays. It cannot have failed, so its edit is meant for all iterations.
+    """
+    computed = [value for value in values_of(write) if not _only_names_values(value)]
+    return ast.unparse(replaced(write, [(value, ast.Constant(...)) for value in computed]))
+
+
+def _only_names_values(node: ast.AST) -> bool:
+    if isinstance(node, ast.Name):
+        return not node.id.startswith(_PART_PREFIX)
+    is_literal = isinstance(node, ast.Constant | ast.Tuple | ast.List | ast.Dict | ast.Load)
+    return is_literal and all(map(_only_names_values, ast.iter_child_nodes(node)))
 
 
 def with_single_targets(statements: list[ast.stmt]) -> list[ast.stmt]:
@@ -235,7 +247,7 @@ class _TargetSplitter(ast.NodeTransformer):
             return ast.Tuple([self._temporaries(part) for part in target.elts], ast.Store())
         if isinstance(target, ast.Starred):
             return ast.Starred(self._temporaries(target.value), ast.Store())
-        name = f"__cell_part_{self._count}__"
+        name = f"{_PART_PREFIX}{self._count}__"
         self._count += 1
         self._later.append(ast.copy_location(ast.Assign([target], ast.Name(name, ast.Load())), target))
         return ast.Name(name, ast.Store())

@@ -38,7 +38,7 @@ from rustray._storage.durable.runs import Written
 RESUME = "Run its cell again with --resume, which uses the saved iterations."
 REPAIR = (
     "If your repair changes what this line gets from the workers, run the cell without --resume. Otherwise --resume "
-    "reuses the saved iterations."
+    "may reuse the saved iterations."
 )
 IN_TRY = (
     "The `try` around this line runs in a worker, so it cannot catch this error. Compute the value into a variable, "

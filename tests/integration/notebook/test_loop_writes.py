@@ -169,6 +169,12 @@ def test_resume_never_runs_the_old_line(notebook: Notebook, name: str) -> None:
     assert "`ys[x + 1] = ...` has changed" in refused and "without --resume" in refused
 
 
+def test_resume_does_not_mix_two_forms_of_rows(notebook: Notebook, name: str) -> None:
+    cell = "rows = []\nfor x in range(6):\n    y = fit(x, BAD)\n    rows.append({})"
+    notebook.run(failing(name, cell.format("y")))
+    assert "`rows.append(y)` has changed" in notebook.run(resumed(name, cell.format("(x, y)"))).error
+
+
 def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> str:
     """Let a random loop fail or stop, and resume it. Return how it has ended, and raise for a wrong value."""
     choice = random.Random(seed)

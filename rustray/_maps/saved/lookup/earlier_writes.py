@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from rustray._maps.saved.records import PlannedWrites
 from rustray._storage.durable.runs import Written
 
-WRITES_AGAIN = ' "force" writes the finished rows again.'
+WRITES_AGAIN = ' "force" writes the finished rows again, as a new run does. So remove these rows first.'
 RUNS_OLD_LINE = ' "force" runs the old line for the saved iterations.'
 
 
