@@ -60,6 +60,8 @@ class Plan(NamedTuple):
         What the statements of the workers read and assign.
     results
         The variables that the code changes or draws into. Unlike `Body.collected`, they need not exist yet.
+    reductions
+        The results that have only simple writes, and that no ordered line uses.
     read, seen
         The unchanged variables of the notebook that the workers read, and those that the ordered lines read.
     own
@@ -82,6 +84,7 @@ class Plan(NamedTuple):
     code: CellCode
     records: Records
     results: tuple[str, ...]
+    reductions: frozenset[str]
     read: frozenset[str]
     seen: frozenset[str]
     own: frozenset[str]
@@ -163,6 +166,7 @@ def _plan(
         code,
         records,
         results=tuple(sorted(results)),
+        reductions=frozenset(split.written - split.seen),
         read=frozenset(effects.reached([*code.reads, *scope.targets]) & {*scope.outside, *private}) - results,
         seen=frozenset(split.seen & scope.outside.keys()) - results,
         own=assigned_variables(code.uses).union(scope.targets) - private,

@@ -1,0 +1,52 @@
+"""Compares the output of the compiler with the files in `listings/`. Each has a cell, a rule, and then its listing.
+
+After an intended change, write the listings again, and read their diff. A new file needs only its cell.
+
+    .venv/bin/python -m tests.unit.loops.test_listings
+
+Avoid quotes inside an f-string, because `ast.unparse` writes these differently in each version of Python.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import matplotlib.pyplot as plt
+import pytest
+
+from rustray._loops.compiler.listing import listing
+from rustray._loops.kernel.loop_cell import Elements
+from rustray._loops.worker.lastprivate import LastPrivate
+from tests.support.loops_in_process import LocalNotebook
+
+FILES = sorted(Path(__file__).with_name("listings").glob("*.txt"))
+RULE = f"\n{'-' * 80}\n\n"
+
+
+class ListingNotebook(LocalNotebook):
+    def _run_map(self, elements: Elements) -> LastPrivate:
+        replay = elements.replay
+        assert replay and replay.plan and replay.inputs
+        self.listing = listing(
+            replay.plan, inputs=elements.clauses[0].names, induction_variables=replay.inputs.rules.counters
+        )
+        return super()._run_map(elements)
+
+
+def with_present_listing(file: Path) -> str:
+    cell = file.read_text().partition(RULE)[0]
+    magic, _, code = cell.partition("\n")
+    notebook = ListingNotebook()
+    notebook.run_loop(code, options=magic.removeprefix("%%remote --map"))
+    plt.close("all")
+    return cell + RULE + notebook.listing
+
+
+@pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
+def test_the_compiler_gives_the_saved_listing(file: Path) -> None:
+    assert with_present_listing(file) == file.read_text()
+
+
+if __name__ == "__main__":
+    for path in FILES:
+        path.write_text(with_present_listing(path))
