@@ -1,4 +1,4 @@
-"""Divides the body of a loop between the workers and the kernel. Compilers call this binding-time analysis.
+"""Divides the body of a loop between the workers and the kernel: *loop fission*, by a binding-time analysis.
 
 1. A variable is *ordered* if only the kernel knows its value. The planner names the first ones.
 2. A statement that uses an ordered variable is ordered, and so is all that it assigns or changes. A simple write into
@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import ast
 import hashlib
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from rustray._base.text.hidden_names import is_hidden
@@ -70,8 +71,9 @@ class Ordering(NamedTuple):
     effect: ast.stmt | None
 
 
+@dataclass(frozen=True)
 class Fission:
-    """One division of a body. The statements that advance the `counters` stay in the workers.
+    """One division of a body.
 
     Attributes
     ----------
@@ -95,40 +97,79 @@ class Fission:
         The ordered statements, in the order in which the passes have found them. Only the advice needs it.
     """
 
+    statements: tuple[ast.stmt, ...]
+    records: Records
+    ordered: frozenset[str]
+    ordered_statements: tuple[ast.stmt, ...]
+    written: frozenset[str]
+    write_lines: tuple[str, ...]
+    seen: frozenset[str]
+    draws: bool
+    changes_rows: bool
+    history: Mapping[ast.stmt, Ordering]
+
+
+def divide(
+    effects: Effects, ordered: Iterable[str], *, is_loop: bool, counters: Collection[str] = ()
+) -> Fission:
+    """Divide a body, given its first `ordered` variables. The workers advance the `counters`."""
+    passes = _Passes(effects, ordered, is_loop=is_loop, counters=counters)
+    while True:
+        before = passes.progress()
+        fission = passes.run_next()
+        if passes.progress() == before:
+            return fission
+
+
+class _Passes:
+    """What the passes over one body have learned. It only grows, so they reach a fixed point."""
+
     def __init__(
-        self, effects: Effects, ordered: Iterable[str], *, is_loop: bool, counters: Collection[str] = ()
+        self, effects: Effects, ordered: Iterable[str], *, is_loop: bool, counters: Collection[str]
     ) -> None:
         self._effects = effects
         self._scope = effects.scope
         self._is_loop = is_loop
         self._counters = counters
-        self.ordered = set(ordered)
-        self.seen: set[str] = set()
-        self.draws = is_loop and effects.drawing.is_common
+        self._ordered = set(ordered)
+        self._seen: set[str] = set()
+        self._draws = is_loop and effects.drawing.is_common
         self._whole: set[ast.stmt] = set()  # the blocks that the kernel runs with their first line
         self._keys: set[str] = set()  # the ordered variables whose objects may become keys
-        recorded = [write.statement for write in effects.writes.values() if write.root.id in self.ordered]
+        recorded = [write.statement for write in effects.writes.values() if write.root.id in self._ordered]
         self._last_writes = set(last_writes(self._scope.statements, recorded))
-        self.history: dict[ast.stmt, Ordering] = {}
+        self._history: dict[ast.stmt, Ordering] = {}
         self._effect: ast.stmt | None = None
-        before = None
-        while before != self._progress():
-            before = self._progress()
-            self._code: list[list[ast.stmt]] = []
-            self.ordered_statements: list[ast.stmt] = []
-            self.changes_rows = False
-            self.written: set[str] = set()
-            self.write_lines: list[str] = []
-            self._texts: dict[str | int, int] = {}  # a number stands for an item of `_code`
-            self._sent: list[object] = []
-            self._is_behind_effect = False
-            self.statements = self._inputs()
-            self.statements += self._block(self._scope.statements, self._scope.captured, [], is_top=True)
 
-    def _progress(self) -> tuple[int, ...]:
-        return len(self.ordered), len(self.seen), len(self._whole), len(self._keys), self.draws
+    def run_next(self) -> Fission:
+        """Generate all code again, with what the earlier passes have learned."""
+        self._code: list[list[ast.stmt]] = []
+        self._ordered_statements: list[ast.stmt] = []
+        self._changes_rows = False
+        self._written: set[str] = set()
+        self._write_lines: list[str] = []
+        self._texts: dict[str | int, int] = {}  # a number stands for an item of `_code`
+        self._sent: list[object] = []
+        self._is_behind_effect = False
+        statements = self._inputs()
+        statements += self._block(self._scope.statements, self._scope.captured, [], is_top=True)
+        return Fission(
+            statements=tuple(statements),
+            records=self._records(),
+            ordered=frozenset(self._ordered),
+            ordered_statements=tuple(self._ordered_statements),
+            written=frozenset(self._written),
+            write_lines=tuple(self._write_lines),
+            seen=frozenset(self._seen),
+            draws=self._draws,
+            changes_rows=self._changes_rows,
+            history=dict(self._history),
+        )
 
-    def records(self) -> Records:
+    def progress(self) -> tuple[int, ...]:
+        return len(self._ordered), len(self._seen), len(self._whole), len(self._keys), self._draws
+
+    def _records(self) -> Records:
         signature = ""
         if self._code:
             signature = hashlib.sha256(repr(self._sent).encode()).hexdigest()[:12]
@@ -149,18 +190,18 @@ class Fission:
         return load(text_name(list(self._texts).index(text)))
 
     def _is_ordered(self, node: ast.stmt | ast.expr) -> bool:
-        if self.draws and any(map(self._effects.drawing.draws, calls_in(node))):
+        if self._draws and any(map(self._effects.drawing.draws, calls_in(node))):
             return True
-        return not self.ordered.isdisjoint(self._effects.used_by(node))
+        return not self._ordered.isdisjoint(self._effects.used_by(node))
 
     def _of_worker(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the worker's own variables among these names, and among those of their functions."""
-        return tuple(sorted((self._effects.reached(names) & self._scope.own) - self.ordered))
+        return tuple(sorted((self._effects.reached(names) & self._scope.own) - self._ordered))
 
     def _inputs(self) -> list[ast.stmt]:
         """Return the records that give the kernel the ordered variables of the `for` line."""
         statements = []
-        for name in sorted(self.ordered.intersection(self._scope.targets)):
+        for name in sorted(self._ordered.intersection(self._scope.targets)):
             self._sent.append(name)
             if is_output(self._scope.values.get(name)):
                 statements.append(_record(self._text(f"{name} = {KERNEL_NAME}.input({name!r})", 1)))
@@ -181,11 +222,11 @@ class Fission:
             rest = statements[position + 1 :]
             is_whole = self._is_behind_effect or statement in self._whole
             if is_top and is_whole and any(jumps([statement])):
-                return result + self._ordered([statement, *rest], live, modes, may_jump=True)
+                return result + self._ordered_line([statement, *rest], live, modes, may_jump=True)
             try:
                 if self._is_behind_effect and not self._may_overtake(statement):
                     in_worker = list(filter(self._may_overtake, rest))
-                    result += self._ordered([statement], live | _reads(in_worker), modes)
+                    result += self._ordered_line([statement], live | _reads(in_worker), modes)
                 else:
                     result += self._statement(statement, live | _reads(rest), modes)
             except _OrderedJump:
@@ -198,7 +239,7 @@ class Fission:
     def _may_overtake(self, statement: ast.stmt) -> bool:
         """Return whether a line only pauses, counts, frees a variable or takes the time. No effect matters to it."""
         if is_pause(statement, self._effects):
-            return follows_call_of_worker(statement, self._effects, self.ordered_statements)
+            return follows_call_of_worker(statement, self._effects, self._ordered_statements)
         if blocks_of(statement):
             return False
         if isinstance(statement, ast.Delete):
@@ -211,7 +252,7 @@ class Fission:
         if (write := self._effects.writes.get(statement)) and (recording := self._write(write, live)):
             return recording
         if statement in self._whole or self._is_ordered(head_of(statement)):
-            return self._ordered([statement], live, modes)
+            return self._ordered_line([statement], live, modes)
         if blocks_of(statement):
             return [self._compound(statement, live, modes)]
         return [statement]
@@ -265,25 +306,25 @@ class Fission:
     def _write(self, write: Write, live: set[str]) -> list[ast.stmt]:
         """Return the code that records a simple write, or [] if the statement needs more than that."""
         name = write.root.id
-        if name not in self.ordered or self._effects.is_setting(write.statement):
+        if name not in self._ordered or self._effects.is_setting(write.statement):
             return []
         simple = SimpleWrite(write.statement)
         if any(self._is_ordered(hole.value) for hole in simple.holes):
             return []
-        self.written.add(name)
-        self.write_lines.append(without_values(write.statement))
+        self._written.add(name)
+        self._write_lines.append(without_values(write.statement))
         self._sent.append(simple.text)
         may_keep = self._effects.keeps_objects(name) or is_table(self._scope.outside[name])
-        is_followed = may_keep and (name in self.seen or self._changes_stored(name))
+        is_followed = may_keep and (name in self._seen or self._changes_stored(name))
         values = [self._value(hole, write, is_followed=is_followed) for hole in simple.holes]
         parts = [self._text(simple.text, write.root.lineno), *values]
         recording = [_record(*parts)]
         is_assignment = any(hole.role is Role.ASSIGNED for hole in simple.holes)
         if is_assignment and write.statement not in self._last_writes:
             recording = [ast.Expr(call("assign", self._effects.is_into_container(write), *parts))]
-        if is_followed and (write.keys or name in self.seen):
+        if is_followed and (write.keys or name in self._seen):
             recording += self._expose(live)
-            self.changes_rows |= bool(write.keys)
+            self._changes_rows |= bool(write.keys)
         return [ast.copy_location(statement, write.statement) for statement in recording]
 
     def _changes_stored(self, name: str) -> bool:
@@ -323,7 +364,7 @@ class Fission:
         if self._scope.private and self._effects.keeps_objects(name):
             value = call("pinned", value, tuple(sorted(self._scope.private)))
         if is_followed:
-            value = call("kept", value, name in self.seen)
+            value = call("kept", value, name in self._seen)
         if is_hidden(name):
             value = call("with_originals", value)
         return value
@@ -340,16 +381,16 @@ class Fission:
             use.statement for use in uses if use.action is not Action.READ and use.name in self._keys
         }
         keys.update(use.name for use in uses if use.statement in assignments)
-        self._keys |= keys & self.ordered
-        return tuple(sorted(keys - self.ordered - self._scope.outside.keys()))
+        self._keys |= keys & self._ordered
+        return tuple(sorted(keys - self._ordered - self._scope.outside.keys()))
 
     def _add_to_history(self, statements: list[ast.stmt]) -> None:
         effect = self._effect if self._is_behind_effect else None
-        new = Ordering(statements, frozenset(self.ordered), effect)
+        new = Ordering(statements, frozenset(self._ordered), effect)
         # After an ordered `continue`, the next pass adds the rest of the body.
-        self.history[statements[0]] = self.history.get(statements[0], new)._replace(statements=statements)
+        self._history[statements[0]] = self._history.get(statements[0], new)._replace(statements=statements)
 
-    def _ordered(
+    def _ordered_line(
         self, statements: list[ast.stmt], live: set[str], modes: list[ast.withitem], *, may_jump: bool = False
     ) -> list[ast.stmt]:
         """Return the code that asks the kernel to run these statements."""
@@ -358,8 +399,8 @@ class Fission:
             raise _OrderedJump
         effects = self._effects
         first = statements[0]
-        self.ordered |= find_uses(statements).binds
-        self.ordered.update(filter(None, map(root_of, effects.changes(*statements))))
+        self._ordered |= find_uses(statements).binds
+        self._ordered.update(filter(None, map(root_of, effects.changes(*statements))))
         parts = Hoister(effects, self._is_ordered)
         if not self._is_behind_effect or self._may_overtake(first):
             parts.search(first)
@@ -368,21 +409,21 @@ class Fission:
         ]
         calls = calls_in(*code)
         has_effect = effects.may_have_effects(*code) or any(map(effects.is_setting, statements))
-        self.ordered_statements += code
+        self._ordered_statements += code
         for part in effects.changes(*code):
             links = [link for link in chain_of(part) if getattr(link, "attr", "") not in INDEXERS]
-            self.changes_rows |= root_of(part) in self._scope.own or len(links) > 2
+            self._changes_rows |= root_of(part) in self._scope.own or len(links) > 2
         takes_item = any(called_name(node).endswith("pop") for node in calls)  # also within an expression
-        self.changes_rows |= has_effect or takes_item
+        self._changes_rows |= has_effect or takes_item
         if modes:
             code = [ast.copy_location(ast.With(modes, code), first)]
         used = effects.used_by(*code)
-        self.seen |= used
-        self.ordered |= used & self._scope.unsendable
+        self._seen |= used
+        self._ordered |= used & self._scope.unsendable
         if has_effect and not self._is_behind_effect:
             self._effect = first
         self._is_behind_effect |= has_effect
-        self.draws |= any(map(effects.drawing.draws, calls)) or bool(used & effects.drawing.figures)
+        self._draws |= any(map(effects.drawing.draws, calls)) or bool(used & effects.drawing.figures)
         if used & self._scope.unsendable:
             used |= self._scope.captured
         variables = self._of_worker(used)

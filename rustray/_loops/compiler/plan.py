@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import builtins
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from types import ModuleType
 from typing import NamedTuple
 
@@ -27,7 +27,7 @@ from rustray._loops.compiler.effects import (
     has_slow_name,
     is_output,
 )
-from rustray._loops.compiler.fission import Fission, Records
+from rustray._loops.compiler.fission import Fission, Records, divide
 from rustray._loops.compiler.locate import BELOW_READS_PRIVATE, Loop, has_await
 from rustray._loops.compiler.notes import sets_seed
 from rustray._loops.compiler.obstacles import Obstacle, has_results
@@ -123,7 +123,7 @@ def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) ->
         roots = [(write.root, ast.Constant(None)) for write in writes if write.root.id in collected]
         read = effects.used_by(*replaced(effects.scope.statements, roots))
         if collected.isdisjoint(read):
-            split = Fission(effects, collected, is_loop=False)
+            split = divide(effects, collected, is_loop=False)
             return _plan(effects, split, split.statements, collected, None, has_value=has_value)
         # A variable that is not collected is sent, and so it may be the reader of another one.
         collected -= read
@@ -133,7 +133,7 @@ def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) ->
 def _plan(
     effects: Effects,
     split: Fission,
-    statements: list[ast.stmt],
+    statements: Sequence[ast.stmt],
     results: set[str],
     rules: LoopRules | None,
     *,
@@ -143,7 +143,7 @@ def _plan(
     start = ast.Assign([ast.Name(WRITES_NAME, ast.Store())], ast.Call(load(NEW_WRITES_NAME), [], []))
     tree = ast.fix_missing_locations(ast.Module([start, *statements], []))
     code = read_statements(tree.body, scope.targets)
-    records = split.records()
+    records = split.records
     form = sorted(split.written.union(rules.returned if rules else ()))
     form += [f"{expression} = {value}" for expression, value in scope.shapes.items()]
     if records.signature:
@@ -166,13 +166,13 @@ def _plan(
         code,
         records,
         results=tuple(sorted(results)),
-        reductions=frozenset(split.written - split.seen),
+        reductions=split.written - split.seen,
         read=frozenset(effects.reached([*code.reads, *scope.targets]) & {*scope.outside, *private}) - results,
         seen=frozenset(split.seen & scope.outside.keys()) - results,
         own=assigned_variables(code.uses).union(scope.targets) - private,
         growing=frozenset((added_to | split.seen) & split.ordered & results) - effects.drawing.figures,
         changes_rows=split.changes_rows,
-        write_lines=tuple(split.write_lines),
+        write_lines=split.write_lines,
         has_database=bool(DATABASE_METHODS & scope.called_names(*split.ordered_statements)),
         lines_in_try=frozenset(_lines_in_try(tree)),
     )
@@ -220,7 +220,7 @@ class Planner:
             sets_seed=sets_seed(scope.statements, scope.helpers(*scope.statements)),
             has_seed_option="seed" in self._options.given,
             ordered=tuple(sorted(split.ordered)),
-            signature=split.records().signature,
+            signature=split.records.signature,
             private=tuple(sorted(scope.private)),
             originals=tuple(self._inputs.originals),
             has_results=self._has_results(),
@@ -247,7 +247,7 @@ class Planner:
         are rarely taken, such as an inner loop without rounds. If ordering it has a cost, it stays in the workers.
         An iteration that reads it too early then fails with NameError.
         """
-        split = Fission(self._effects, self._results, is_loop=True, counters=self._inputs.counters)
+        split = divide(self._effects, self._results, is_loop=True, counters=self._inputs.counters)
         unsure = (
             self._effects.reached(use.name for use in self._scope.uses.inputs) - self._scope.uses.always_binds
         )
@@ -258,7 +258,7 @@ class Planner:
                 started |= self._started_by(statement)
         for name in sorted(unsure & self._temporaries & started):
             if name not in split.ordered:
-                wider = Fission(
+                wider = divide(
                     self._effects, {*self._results, name}, is_loop=True, counters=self._inputs.counters
                 )
                 if name in self._options.wanted or self._has_cost(wider, split):
@@ -375,7 +375,7 @@ class Planner:
         self._check_ordered(split)
         self._check_timing(split)
 
-    def _work(self, statements: list[ast.stmt], slowest: Weight) -> list[ast.expr]:
+    def _work(self, statements: Sequence[ast.stmt], slowest: Weight) -> list[ast.expr]:
         """Return the calls of this weight. If all calls are quick, the work of a body is its arithmetic."""
         if slowest:
             return [node for node in calls_in(*statements) if self._effects.weight(node) == slowest]
