@@ -20,7 +20,7 @@ from rustray._loops.compiler.syntax import (
     key_expressions,
     root_of,
 )
-from rustray._loops.worker.write_log import WRITES_NAME, part_name
+from rustray._loops.worker.write_log import WRITES_NAME, WriteLog, part_name
 
 _CANNOT_TRAVEL = LOOKUPS | {"open", "get_ipython", "keys", "values", "items"}
 """The values of these calls belong to their process."""
@@ -30,10 +30,10 @@ def load(name: str) -> ast.expr:
     return ast.Name(name, ast.Load())
 
 
-def call(method: str, *arguments: Any) -> ast.expr:
+def call(method: Callable[..., object], *arguments: Any) -> ast.expr:
     """Return a call of a method of `WriteLog`. An argument is a node or a constant."""
     nodes = [part if isinstance(part, ast.expr) else ast.Constant(part) for part in arguments]
-    return ast.Call(ast.Attribute(load(WRITES_NAME), method, ast.Load()), nodes, [])
+    return ast.Call(ast.Attribute(load(WRITES_NAME), method.__name__, ast.Load()), nodes, [])
 
 
 class Role(Enum):
@@ -153,12 +153,12 @@ class Hoister:
         match node:
             case ast.Call():
                 # A picture and a print use their values at once, so the iteration may change these afterwards.
-                method = ""
+                method = None
                 if self._effects.drawing.is_of_matplotlib(node):
-                    method = "used"
+                    method = WriteLog.used
                 self.search(node.func)
                 for argument in node.args:
-                    self._take(argument, "text" if root_of(node.func) == "print" else method)
+                    self._take(argument, WriteLog.text if root_of(node.func) == "print" else method)
                 for keyword in node.keywords:
                     self._take(keyword.value, method)
             case (
@@ -180,7 +180,7 @@ class Hoister:
                     if isinstance(child, ast.expr):
                         self._take(child)
 
-    def _take(self, node: ast.expr, method: str = "") -> None:
+    def _take(self, node: ast.expr, method: Callable[..., object] | None = None) -> None:
         """`method` is the method of `WriteLog` that prepares the value."""
         if isinstance(node, ast.Constant | ast.Lambda) or (not method and self._is_at_hand(node)):
             return

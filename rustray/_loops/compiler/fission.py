@@ -38,7 +38,7 @@ from rustray._loops.compiler.syntax import (
     values_of,
     without_values,
 )
-from rustray._loops.worker.write_log import KERNEL_NAME, WRITES_NAME, text_name
+from rustray._loops.worker.write_log import KERNEL_NAME, WRITES_NAME, WriteLog, text_name
 
 
 class _OrderedJump(Exception):
@@ -207,7 +207,9 @@ class _Passes:
                 statements.append(_record(self._text(f"{name} = {KERNEL_NAME}.input({name!r})", 1)))
             else:
                 statements.append(
-                    _record(self._text(f"{name} = _0", 1), call("input", load(name), name in self._keys))
+                    _record(
+                        self._text(f"{name} = _0", 1), call(WriteLog.input, load(name), name in self._keys)
+                    )
                 )
         return statements
 
@@ -284,7 +286,7 @@ class _Passes:
                 self._whole.add(statement)
             for handler in result.handlers:
                 # A variable of an earlier iteration raises NameError, which `except Exception` must not hide.
-                handler.body.insert(0, ast.Expr(call("note_handled")))
+                handler.body.insert(0, ast.Expr(call(WriteLog.note_handled)))
         return result
 
     def _guards_only_writes(self, statement: ast.stmt) -> bool:
@@ -321,7 +323,7 @@ class _Passes:
         recording = [_record(*parts)]
         is_assignment = any(hole.role is Role.ASSIGNED for hole in simple.holes)
         if is_assignment and write.statement not in self._last_writes:
-            recording = [ast.Expr(call("assign", self._effects.is_into_container(write), *parts))]
+            recording = [ast.Expr(call(WriteLog.assign, self._effects.is_into_container(write), *parts))]
         if is_followed and (write.keys or name in self._seen):
             recording += self._expose(live)
             self._changes_rows |= bool(write.keys)
@@ -352,26 +354,26 @@ class _Passes:
         is_into_container = self._effects.is_into_container(write)
         match hole.role:
             case Role.INDEX:
-                value = call("key" if is_key else "used", value)
+                value = call(WriteLog.key if is_key else WriteLog.used, value)
             case Role.OPERAND if is_into_container:
-                value = call("items", value, isinstance(variable, dict))
+                value = call(WriteLog.items, value, isinstance(variable, dict))
             case Role.OPERAND | Role.STARRED:
-                value = call("operand", value)
+                value = call(WriteLog.operand, value)
             case Role.ARGUMENT if not (is_into_container or write.statement in self._last_writes):
-                value = call("argument", value)
+                value = call(WriteLog.argument, value)
         if is_key and hole.role is not Role.INDEX:
-            value = call("keys", value)
+            value = call(WriteLog.keys, value)
         if self._scope.private and self._effects.keeps_objects(name):
-            value = call("pinned", value, tuple(sorted(self._scope.private)))
+            value = call(WriteLog.pinned, value, tuple(sorted(self._scope.private)))
         if is_followed:
-            value = call("kept", value, name in self._seen)
+            value = call(WriteLog.kept, value, name in self._seen)
         if is_hidden(name):
-            value = call("with_originals", value)
+            value = call(WriteLog.with_originals, value)
         return value
 
     def _expose(self, live: set[str]) -> list[ast.stmt]:
         names = self._of_worker(live)
-        return [ast.Expr(call("expose", names))] if names else []
+        return [ast.Expr(call(WriteLog.expose, names))] if names else []
 
     def _keys_from_worker(self, code: list[ast.stmt]) -> tuple[str, ...]:
         """Return the values that ordered code may use as keys, or assign to a variable that becomes a key."""
@@ -431,9 +433,12 @@ class _Passes:
         self._sent += [*map(ast.dump, parts.values), variables]
         text = self._text(len(self._code), first.lineno)
         self._code.append(code)
-        recording = [ast.Expr(call("ordered", text, variables, keys, *parts.values)), *self._expose(live)]
+        recording = [
+            ast.Expr(call(WriteLog.ordered, text, variables, keys, *parts.values)),
+            *self._expose(live),
+        ]
         if has_effect or "savefig" in map(called_name, calls):
-            recording.append(ast.Expr(call("note_folder")))
+            recording.append(ast.Expr(call(WriteLog.note_folder)))
         return [ast.copy_location(statement, first) for statement in recording]
 
 

@@ -43,7 +43,7 @@ from rustray._loops.compiler.syntax import (
     write_of,
 )
 from rustray._loops.shared_parts import Parts, is_immutable, parts_in
-from rustray._loops.worker.write_log import NEW_WRITES_NAME, WRITES_NAME, Body, LoopRules
+from rustray._loops.worker.write_log import NEW_WRITES_NAME, WRITES_NAME, Body, LoopRules, WriteLog
 
 _OF_EXCEPTION = frozenset({"print_exc", "format_exc", "exc_info", "exception"})
 """These calls read the exception that is being handled."""
@@ -208,9 +208,11 @@ class Planner:
         split = self._split()
         self._check_split(split)
         statements: list[ast.stmt] = [ast.Expr(load(name)) for name in sorted(scope.private)]
-        statements += [ast.Expr(call("watch_input", name, load(name))) for name in self._inputs.read_only]
+        statements += [
+            ast.Expr(call(WriteLog.watch_input, name, load(name))) for name in self._inputs.read_only
+        ]
         if _ASSIGN_BY_TEXT & scope.called_names(*scope.statements):
-            statements.append(ast.Expr(call("watch_globals")))
+            statements.append(ast.Expr(call(WriteLog.watch_globals)))
         statements += split.statements
         if modes := list(filter(is_mode, self._loop.contexts)):
             statements = [ast.copy_location(ast.With(modes, statements), self._loop.statement)]

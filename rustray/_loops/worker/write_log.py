@@ -179,7 +179,6 @@ class WriteLog(list[object]):
     swallowed: Sequence[str | None] = ()
     folders: Sequence[tuple[str, int]] = ()
     refusal = ""
-    text = staticmethod(str)
 
     @functools.cached_property
     def handover(self) -> EscapedObjects:
@@ -189,6 +188,11 @@ class WriteLog(list[object]):
     @functools.cached_property
     def _of_ordered_lines(self) -> list[tuple[int, dict[str, object]]]:
         return []
+
+    @staticmethod
+    def text(value: object) -> str:
+        """Return what an ordered `print` shows for a value."""
+        return str(value)
 
     @staticmethod
     def used(value: Any) -> object:
