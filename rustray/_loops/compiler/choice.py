@@ -11,6 +11,7 @@ from rustray._base.errors import OptionError
 from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.options import RemoteOptions
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.effects import Effects, has_slow_name
 from rustray._loops.compiler.induction import find_induction_variables, with_counters
 from rustray._loops.compiler.locate import Candidate, Loop, find_candidates, read_loop
@@ -84,7 +85,7 @@ def _is_quick(candidate: Candidate, variables: Variables) -> bool:
 
 
 def _has_bar(candidate: Candidate) -> bool:
-    return any(called_name(call).startswith(("tqdm", "trange")) for call in calls_in(candidate.statement))
+    return any(called_name(call).startswith(guesses.PROGRESS_BARS) for call in calls_in(candidate.statement))
 
 
 def _refusal_in_source(

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterator
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.effects import Effects
-from rustray._loops.compiler.scope import LOOKUPS
 from rustray._loops.compiler.syntax import (
     UNPACKING_METHODS,
     called_name,
@@ -21,9 +21,6 @@ from rustray._loops.compiler.syntax import (
     root_of,
 )
 from rustray._loops.worker.write_log import WRITES_NAME, WriteLog, part_name
-
-_CANNOT_TRAVEL = LOOKUPS | {"open", "get_ipython", "keys", "values", "items"}
-"""The values of these calls belong to their process."""
 
 
 def load(name: str) -> ast.expr:
@@ -186,7 +183,7 @@ class Hoister:
             return
         is_value = isinstance(getattr(node, "ctx", ast.Load()), ast.Load)
         is_syntax = not is_value or isinstance(node, ast.Starred | ast.Slice | ast.Tuple)
-        must_stay = not method and called_name(node) in _CANNOT_TRAVEL
+        must_stay = not method and called_name(node) in guesses.CANNOT_TRAVEL
         if is_syntax or must_stay or self._is_ordered(node):
             self.search(node)
             return

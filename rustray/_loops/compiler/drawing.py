@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import re
 from collections.abc import Iterator
 from types import FunctionType
 from typing import Any
@@ -12,16 +11,10 @@ from rustray._base.system.modules import imported
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.carried_variables import depending_on
 from rustray._integrations import class_name, package_of
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.scope import Scope, member
 from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of
 from rustray._pickling.serialization.global_names import attribute_chains
-
-OPENING = frozenset({"figure", "subplots", "subplot_mosaic"})
-OWN_FIGURE = OPENING | {"show", "close"}
-"""If the body calls one of these functions of pyplot, it draws in the worker."""
-WITHOUT_FIGURE = frozenset({"get_cmap", "imread", "imsave", "rc_context", "colormaps", "xkcd"})
-"""These functions of pyplot do not use the current figure, so a worker can call them."""
-_DRAWING_NAME = re.compile(r"(plot|hist(?!o)|heatmap|draw|specshow)[\w.]*$")
 
 
 def is_figure_part(value: Any) -> bool:
@@ -38,7 +31,7 @@ def is_figure_part(value: Any) -> bool:
 def _of_pyplot(function: object) -> set[str]:
     """Return {"plot"} for `plt.plot`, and an empty set for anything that does not use the current figure."""
     if isinstance(function, FunctionType) and function.__module__ == "matplotlib.pyplot":
-        return {function.__name__} - WITHOUT_FIGURE
+        return {function.__name__} - guesses.WITHOUT_FIGURE
     return set()
 
 
@@ -75,7 +68,7 @@ class Drawing:
         calls = {call: _of_pyplot(scope.function(call)) for call in calls_in(*scope.statements)}
         varying = depending_on(set(scope.targets), scope.uses)
         for call, functions in calls.items():
-            if functions & OPENING and _names_figure(call, varying):
+            if functions & guesses.OPENS_FIGURE and _names_figure(call, varying):
                 calls[call] = {"gcf"}  # it opens no new figure
         names = {use.name for use in scope.uses.all}
         self._in_helpers = {
@@ -84,8 +77,8 @@ class Drawing:
         }
         direct = set().union(*calls.values())
         of_helpers = set().union(*self._in_helpers.values())
-        self.is_common = OWN_FIGURE.isdisjoint(direct or of_helpers)
-        self.opens_figures = bool(OPENING & (direct | of_helpers))
+        self.is_common = guesses.OWN_FIGURE.isdisjoint(direct or of_helpers)
+        self.opens_figures = bool(guesses.OPENS_FIGURE & (direct | of_helpers))
         pyplot = imported("matplotlib.pyplot")
         self._has_figure = bool(direct or (pyplot and pyplot.get_fignums()))
         self.figures = {name for name in names if is_figure_part(scope.values.get(name))}
@@ -109,11 +102,11 @@ class Drawing:
         root = root_of(call.func)
         is_line = self._scope.is_whole_line(call)
         if self._has_figure and (in_helper := self._in_helpers.get(root)):
-            return is_line or bool(in_helper & OWN_FIGURE)
+            return is_line or bool(in_helper & guesses.OWN_FIGURE)
         if called_name(call) == "savefig":
             return root in self._scope.outside  # such as the pages of a PDF file
         owner = self._scope.function(call) or type(self._scope.values.get(root))
         table = f"{root}." if package_of(owner) == "pandas" else ""  # its name may be `plots` or `hist`
-        if not _DRAWING_NAME.search(ast.unparse(call.func).removeprefix(table)):
+        if not guesses.DRAWING_CALLS.search(ast.unparse(call.func).removeprefix(table)):
             return False
-        return package_of(owner) in ("seaborn", "pandas") or (self._has_figure and is_line)
+        return package_of(owner) in guesses.DRAWING_PACKAGES or (self._has_figure and is_line)

@@ -1,7 +1,7 @@
 """Guesses from the code what a line changes, and whether it is slow.
 
-A wrong guess costs time, or ends with the error of a later check. `may_have_effects` is the exception, because no check
-sees the state of modules and compiled code. So it answers no only for calls that it knows.
+`guesses` has the names, and the cost of each wrong guess. No guard sees the state of modules and compiled code. So
+`may_have_effects` answers no only for calls that it knows.
 """
 
 from __future__ import annotations
@@ -10,8 +10,6 @@ import ast
 import contextlib
 import io
 import logging
-import re
-import time
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
@@ -24,6 +22,7 @@ from rustray._cells.code.assigned_names import top_level
 from rustray._integrations import class_name, package_of
 from rustray._integrations.random_numbers import is_generator
 from rustray._integrations.streams import standard_name
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.drawing import Drawing, is_figure_part
 from rustray._loops.compiler.scope import UNKNOWN, Scope, member, names_used_by
 from rustray._loops.compiler.syntax import (
@@ -41,32 +40,6 @@ from rustray._pickling.serialization.global_names import attribute_chains, code_
 from rustray._pickling.serialization.modules import is_local
 from rustray._pickling.serialization.parts import is_mutable
 
-_QUICK = re.compile(
-    "print|display|len|int|float|str|repr|bool|list|tuple|set|dict|sorted|reversed|round|abs|range|enumerate|zip|any|all|"
-    "isinstance|append|extend|add|update|insert|setdefault|pop|remove|discard|keys|values|items|get|index|count|sort|"
-    "format|join|(deep)?copy|heap.*|insort|(nan|arg)?(min|max|sum|mean|std|median)(imum)?|sqrt|where|concat(enate)?|cat|"
-    "merge|(.|column_)?stack|(as)?array|zeros|ones|DataFrame|Series|union|item|tolist|astype|reshape|flatten|ravel|"
-    "reset_index|globals|locals"
-)
-"""The names of functions and methods that are hardly the slow part of a loop."""
-_SLOW = re.compile("fit|train|solve|run|simul|integrate|minimi|optimi|cross_val|step|backward")
-_COMPUTING = "numpy", "scipy", "pandas", "sklearn", "torch", "xarray", "polars", "math", "statistics"
-_STANDARD = "builtins", "copy", "_heapq", "_bisect", "IPython"
-_READS_FILES = re.compile(
-    "read|load|open|fromfile|fromtxt|seek|getvalue|getbuffer|system|getoutput|magic|subprocess|shutil|Image|"
-    "^(run|call|check_.*|copy.*|move|rename|replace|remove|unlink|exists|stat|getsize|glob|listdir)$"
-)
-_SHOWS = re.compile(
-    r"p?print(_.*)?|display(_.*)?|show|clear_output|stdout|stderr|tqdm|system|run_(line|cell)_magic|"
-    "debug|info|warn(ing)?|error|exception|critical"
-)
-"""The names in code that prints or displays. A wrong guess changes only when the output appears."""
-SAVES = re.compile(r"save|to_|dump$")
-_CHANGE_ARGUMENT = frozenset({"heappush", "heappushpop", "heapreplace", "insort"})
-_CLOCKS = time.time, time.time_ns, time.perf_counter, time.perf_counter_ns, time.monotonic, time.process_time
-DATABASE_METHODS = frozenset({"execute", "executemany", "commit", "to_sql", "insert_one", "insert_many"})
-_WRITERS = frozenset({"PdfPages", "ExcelWriter", "DictWriter", "tqdm"})
-
 
 class Weight(IntEnum):
     QUICK = 0
@@ -75,7 +48,7 @@ class Weight(IntEnum):
 
 
 def has_slow_name(call: ast.Call) -> bool:
-    return _SLOW.match(called_name(call)) is not None
+    return guesses.SLOW_CALLS.match(called_name(call)) is not None
 
 
 def is_output(value: object) -> bool:
@@ -86,7 +59,7 @@ def is_output(value: object) -> bool:
     if class_name(type(value)) == "h5py._hl.files.File":
         return bool(value) and getattr(value, "mode", "") == "r+"
     is_writer = class_name(type(value)) == "_csv.writer" or any(
-        base.__name__ in _WRITERS for base in type(value).__mro__
+        base.__name__ in guesses.WRITER_CLASSES for base in type(value).__mro__
     )
     return is_writer or is_figure_part(value)
 
@@ -173,11 +146,11 @@ class Effects:
     def is_clock(self, call: ast.Call) -> bool:
         function = self.scope.function(call)
         if function is None:  # a method, or the body imports the module
-            return called_name(call) in ("now", "utcnow") or ast.unparse(call.func) in (
-                "time.time",
-                "time.perf_counter",
+            return (
+                called_name(call) in guesses.CLOCK_METHODS
+                or ast.unparse(call.func) in guesses.IMPORTED_CLOCKS
             )
-        return any(function is clock for clock in _CLOCKS)
+        return any(function is clock for clock in guesses.CLOCKS)
 
     def reads_clock(self, call: ast.Call) -> bool:
         """Return whether a call measures the time, also inside a function of the notebook whose value it uses."""
@@ -185,7 +158,7 @@ class Effects:
             for helper in self.scope.search(root_of(call.func)).functions:
                 for name, chains in attribute_chains(helper.__code__).items():
                     members = [member(helper.__globals__.get(name), attributes) for attributes in chains]
-                    if any(function is clock for function in members for clock in _CLOCKS):
+                    if any(function is clock for function in members for clock in guesses.CLOCKS):
                         return True
         return self.is_clock(call)
 
@@ -201,8 +174,11 @@ class Effects:
         module = str(getattr(function or type(receiver), "__module__", ""))
         if module == "__main__" or is_local(module) or has_slow_name(call):
             return Weight.UNKNOWN if isinstance(function, type) else Weight.SLOW
-        is_familiar = package_of(function) in (*_COMPUTING, *_STANDARD) or can_collect(receiver)
-        if self.drawing.draws(call) or (is_familiar and _QUICK.fullmatch(name)):
+        is_familiar = package_of(function) in (
+            *guesses.COMPUTING_PACKAGES,
+            *guesses.STANDARD_PACKAGES,
+        ) or can_collect(receiver)
+        if self.drawing.draws(call) or (is_familiar and guesses.QUICK_CALLS.fullmatch(name)):
             return Weight.QUICK
         return Weight.UNKNOWN
 
@@ -218,10 +194,12 @@ class Effects:
         """Return whether code may change files, modules or compiled objects that the lines after it use."""
         for call in calls_in(*statements):
             name = called_name(call)
-            if name in ("savefig", "flush", "close") and self._reads_files_after(call):
+            if name in guesses.COMPLETES_FILE and self._reads_files_after(call):
                 return True
-            is_numerical = package_of(self.scope.function(call)) in _COMPUTING
-            only_computes = is_numerical and not (self.scope.is_whole_line(call) or _READS_FILES.search(name))
+            is_numerical = package_of(self.scope.function(call)) in guesses.COMPUTING_PACKAGES
+            only_computes = is_numerical and not (
+                self.scope.is_whole_line(call) or guesses.READS_FILES.search(name)
+            )
             if self.weight(call) and not only_computes:
                 return True
         changed = [self._owner(part) for part in self.changes(*statements)]
@@ -240,14 +218,14 @@ class Effects:
                 names.update(code_names(function.__code__))
         for helper in self.scope.helpers(*statements):
             names.update(code_names(helper.__code__))
-        return any(map(_SHOWS.fullmatch, names))
+        return any(map(guesses.SHOWS_OUTPUT.fullmatch, names))
 
     def _reads_files_after(self, call: ast.Call) -> bool:
         end = call.end_lineno, call.end_col_offset
         later = [
             other for other in calls_in(*self.scope.statements) if (other.lineno, other.col_offset) > end
         ]
-        return any(map(_READS_FILES.search, self.scope.called_names(*later)))
+        return any(map(guesses.READS_FILES.search, self.scope.called_names(*later)))
 
     def changes(self, *nodes: ast.AST) -> Iterator[ast.expr]:
         """Yield the parts of variables that code assigns, and the methods that it calls for their effect."""
@@ -257,11 +235,11 @@ class Effects:
                     yield node
                 case ast.AugAssign(target=ast.Name() as target):
                     yield target
-                case ast.Call(args=[first, *_]) if called_name(node) in _CHANGE_ARGUMENT:
+                case ast.Call(args=[first, *_]) if called_name(node) in guesses.CHANGES_ARGUMENT:
                     yield first
                 case ast.Call(func=ast.Attribute(value=receiver, attr=name) as method):
                     is_for_effect = self.scope.is_whole_line(node) or name == "setdefault"
-                    if is_for_effect and not (SAVES.match(name) or self.drawing.draws(node)):
+                    if is_for_effect and not (guesses.SAVES.match(name) or self.drawing.draws(node)):
                         if not self._has_no_state(receiver):
                             yield method
 

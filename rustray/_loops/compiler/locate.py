@@ -13,6 +13,7 @@ from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.scripts import lines_of_run
 from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.options import MapClause, RemoteOptions, map_clause
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.comprehensions import Comprehension, check_options, comprehensions_in
 from rustray._loops.compiler.syntax import (
     blocks_of,
@@ -25,14 +26,6 @@ from rustray._loops.compiler.syntax import (
     replaced,
 )
 
-_RESOURCES = frozenset(
-    {
-        *("open", "File", "ZipFile", "StringIO", "BytesIO", "Dataset", "open_dataset", "HDFStore", "connect"),
-        *("TemporaryDirectory", "NamedTemporaryFile", "ExcelWriter", "PdfPages", "tqdm", "trange"),
-        *("closing", "suppress", "nullcontext", "localcontext"),
-    }
-)
-"""These contexts have no effect that the workers would miss."""
 BELOW_READS_PRIVATE = (
     "reads `{0}`, but with --private its changes stay in the workers. Collect what you need in the loop, as in "
     "results.append(copy.deepcopy({0})). To use the unchanged object, move this line to a new cell."
@@ -186,8 +179,8 @@ def _check_contexts(loop: Loop) -> None:
         name = called_name(context)
         handle = item.optional_vars or context
         is_used = not isinstance(handle, ast.Call) and any(part.id in read for part in names_in(handle))
-        is_redirection = name in ("redirect_stdout", "redirect_stderr", "catch_warnings", "patch")
-        if not (is_mode(item) or name in _RESOURCES or (is_used and not is_redirection)):
+        is_redirection = name in guesses.REDIRECTIONS
+        if not (is_mode(item) or name in guesses.RESOURCES or (is_used and not is_redirection)):
             raise refusal(
                 context.lineno,
                 f"has `with {ast.unparse(context)}` around the loop, but the workers would run without its effect. "

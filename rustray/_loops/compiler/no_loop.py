@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 
 from rustray._cells.code.assigned_names import top_level
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.syntax import called_name, calls_in, names_in
 
 NO_LOOP = (
@@ -16,8 +17,6 @@ _JOBLIB = (
     "line {} has `n_jobs`, so its loop is inside joblib. Remove %%remote --map, add `import joblib, "
     'rustray.util.joblib`, and put the slow call below `with joblib.parallel_config("rustray"):`. Use n_jobs=-1.'
 )
-_OPTIONS_OF_APPLY = frozenset({"raw", "result_type", "by_row", "engine", "include_groups", "args"})
-_WINDOWS = frozenset({"rolling", "expanding", "resample"})
 
 
 def library_loop_advice(statements: list[ast.stmt]) -> str:
@@ -37,7 +36,7 @@ def library_loop_advice(statements: list[ast.stmt]) -> str:
 def _comprehension_for(call: ast.Call, table: ast.expr) -> str:
     keywords = {keyword.arg: keyword for keyword in call.keywords}
     methods = set(map(called_name, calls_in(table)))
-    if keywords.keys() & _OPTIONS_OF_APPLY or methods & _WINDOWS:
+    if keywords.keys() & guesses.OPTIONS_OF_APPLY or methods & guesses.WINDOW_METHODS:
         return "as in [f(row) for _, row in df.iterrows()]."
     axis = keywords.pop("axis", None)
     has_rows = axis is not None and ast.unparse(axis.value) in ("1", "'columns'")

@@ -13,6 +13,7 @@ from typing import Any
 from rustray._base.system.modules import imported
 from rustray._cells.code.once import note_once
 from rustray._integrations import class_name
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.syntax import called_name, calls_in
 from rustray._pickling.serialization.global_names import code_names
 from rustray._pickling.serialization.parts import NEAR_PARTS, parts_of
@@ -31,10 +32,6 @@ LOST_GRADIENT = (
     "The tensors in `{}` come from workers, so backward() gives `{}` no gradient. To train, run the loop without "
     "--map. Otherwise use torch.no_grad()."
 )
-_KEEP_ORDER = frozenset(
-    {"enumerate", "iter", "join", "list", "map", "filter", "product", "tqdm", "tuple", "zip"}
-)
-_IGNORE_ORDER = frozenset({"all", "any", "frozenset", "len", "max", "min", "set", "sorted", "sum"})
 _SAMPLE = 20
 
 
@@ -65,9 +62,9 @@ def _iterated_names(node: ast.AST) -> Iterator[str]:
     match node:
         case ast.SetComp():
             return
-        case ast.Call(ast.Name(function)) if function in _IGNORE_ORDER:
+        case ast.Call(ast.Name(function)) if function in guesses.IGNORES_ORDER:
             return
-        case ast.Call(callee, arguments) if _last_name(callee) in _KEEP_ORDER:
+        case ast.Call(callee, arguments) if _last_name(callee) in guesses.KEEPS_ORDER:
             iterated = arguments
         case ast.For(iter=iterable) | ast.comprehension(iter=iterable):
             iterated = [iterable]
@@ -107,13 +104,13 @@ def sets_seed(statements: Iterable[ast.stmt], helpers: Collection[FunctionType])
     """Return whether a body, or one of the notebook's functions that it uses, calls something like `random.seed`."""
     calls = calls_in(*statements)
     for helper in helpers:
-        if any("seed" in name for name in code_names(helper.__code__)):
+        if any(guesses.SEED in name for name in code_names(helper.__code__)):
             inner = _calls_of(helper)
             if inner is None:  # the check of ordered lines must not miss a seed
                 return True
             calls += inner
     own = {helper.__name__ for helper in helpers}
-    return any("seed" in called_name(call) and ast.unparse(call.func) not in own for call in calls)
+    return any(guesses.SEED in called_name(call) and ast.unparse(call.func) not in own for call in calls)
 
 
 def _calls_of(function: FunctionType) -> list[ast.Call] | None:

@@ -10,8 +10,9 @@ from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.kernel.replays import quoted
 from rustray._loops.advice import may_be_private, private_advice
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.causes import Cause, first_cause
-from rustray._loops.compiler.effects import SAVES, Effects, is_output
+from rustray._loops.compiler.effects import Effects, is_output
 from rustray._loops.compiler.fission import Fission
 from rustray._loops.compiler.locate import Loop
 from rustray._loops.compiler.syntax import called_name, calls_in, head_of, names_in, root_of
@@ -23,7 +24,7 @@ _NOTHING_LEFT = "So nothing slow is left for the workers."
 def has_results(effects: Effects, collected: Collection[str]) -> bool:
     """Return whether a body collects variables or saves files. Otherwise `--private` would leave nothing of it."""
     called = effects.scope.called_names(*effects.scope.statements)
-    saves = any(SAVES.match(name) or name in ("write", "write_text", "imsave", "plot") for name in called)
+    saves = any(guesses.SAVES.match(name) or name in guesses.LEAVES_RESULT for name in called)
     return saves or bool(collected)
 
 

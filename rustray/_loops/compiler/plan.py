@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import builtins
-import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from types import ModuleType
 from typing import NamedTuple
@@ -18,10 +17,9 @@ from rustray._cells.kernel.reads import ReadSearch
 from rustray._cells.options import RemoteOptions
 from rustray._cells.worker_cell import VALUE_NAME
 from rustray._loops.advice import for_changed_inputs
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.codegen import call, load
 from rustray._loops.compiler.effects import (
-    DATABASE_METHODS,
-    SAVES,
     Effects,
     Weight,
     has_slow_name,
@@ -44,11 +42,6 @@ from rustray._loops.compiler.syntax import (
 )
 from rustray._loops.shared_parts import Parts, is_immutable, parts_in
 from rustray._loops.worker.write_log import NEW_WRITES_NAME, WRITES_NAME, Body, LoopRules, WriteLog
-
-_OF_EXCEPTION = frozenset({"print_exc", "format_exc", "exc_info", "exception"})
-"""These calls read the exception that is being handled."""
-_NEW_ROW = re.compile(r"(\w+)\.loc\[(len\(\1(\.index)?\)|\1\.shape\[0\])(?! -)")
-_ASSIGN_BY_TEXT = frozenset({"exec", "globals", "locals", "vars"})
 
 
 class Plan(NamedTuple):
@@ -111,7 +104,7 @@ def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) ->
     Return None if there are none. Raises OptionError.
     """
     for write in effects.writes.values():
-        if _NEW_ROW.match(ast.unparse(write.statement)):
+        if guesses.NEW_ROW.match(ast.unparse(write.statement)):
             raise refusal(
                 write.root.lineno,
                 f"adds a row to `{write.root.id}`, but each worker would add it to its own copy. Use rows.append(row), "
@@ -173,7 +166,7 @@ def _plan(
         growing=frozenset((added_to | split.seen) & split.ordered & results) - effects.drawing.figures,
         changes_rows=split.changes_rows,
         write_lines=split.write_lines,
-        has_database=bool(DATABASE_METHODS & scope.called_names(*split.ordered_statements)),
+        has_database=bool(guesses.DATABASE_METHODS & scope.called_names(*split.ordered_statements)),
         lines_in_try=frozenset(_lines_in_try(tree)),
     )
 
@@ -211,7 +204,7 @@ class Planner:
         statements += [
             ast.Expr(call(WriteLog.watch_input, name, load(name))) for name in self._inputs.read_only
         ]
-        if _ASSIGN_BY_TEXT & scope.called_names(*scope.statements):
+        if guesses.ASSIGNS_BY_TEXT & scope.called_names(*scope.statements):
             statements.append(ast.Expr(call(WriteLog.watch_globals)))
         statements += split.statements
         if modes := list(filter(is_mode, self._loop.contexts)):
@@ -313,7 +306,7 @@ class Planner:
                 return True
             case ast.Name(name):
                 return name in self._scope.unsendable
-            case ast.Call() if called_name(node) not in (*COLLECTING_METHODS, "dict", "partial", "vectorize"):
+            case ast.Call() if called_name(node) not in (*COLLECTING_METHODS, *guesses.KEEPS_FUNCTION):
                 return False
         return any(map(self._stores_function, ast.iter_child_nodes(node)))
 
@@ -412,8 +405,8 @@ class Planner:
         clocks = [node.lineno for node in calls_in(*self._scope.statements) if self._effects.is_clock(node)]
         for node in calls_in(*split.ordered_statements):
             is_timed = bool(clocks) and min(clocks) < node.lineno < max(clocks)
-            if is_timed and self._effects.weight(node) and not SAVES.match(called_name(node)):
-                if called_name(node) not in ("open", "write"):
+            if is_timed and self._effects.weight(node) and not guesses.SAVES.match(called_name(node)):
+                if called_name(node) not in guesses.UNTIMED_CALLS:
                     raise refusal(
                         node.lineno,
                         f"calls `{called_name(node)}` in the notebook, so the time that the iteration "
@@ -450,7 +443,7 @@ class Planner:
 def _needs_exception(statement: ast.stmt) -> bool:
     """Return whether an ordered line reads the exception of a handler that stays in the worker."""
     has_handler = any(isinstance(node, ast.ExceptHandler) for node in ast.walk(statement))
-    return not has_handler and not _OF_EXCEPTION.isdisjoint(map(called_name, calls_in(statement)))
+    return not has_handler and not guesses.READS_EXCEPTION.isdisjoint(map(called_name, calls_in(statement)))
 
 
 def _weight(effects: Effects, split: Fission) -> int:

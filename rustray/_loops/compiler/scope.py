@@ -12,6 +12,7 @@ from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.cell_source import strings_in
 from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.kernel.reads import ReadSearch, code_in
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.syntax import (
     called_name,
     calls_in,
@@ -28,8 +29,6 @@ from rustray._pickling.serialization.global_names import code_names, names_in_ex
 
 UNKNOWN = object()
 """Stands for a value that the kernel cannot look at."""
-LOOKUPS = frozenset({"eval", "globals", "locals", "vars", "dir"})
-"""These functions find variables by their names as texts."""
 
 
 class Variables(NamedTuple):
@@ -184,5 +183,5 @@ def names_used_by(node: ast.stmt | ast.expr) -> set[str]:
     """Return the variables that code reads or assigns, also in a text such as "a > @limit"."""
     statement = ast.Expr(node) if isinstance(node, ast.expr) else node
     names = {use.name for use in find_uses([statement]).all}
-    find_names = names_in_query if LOOKUPS.isdisjoint(names) else names_in_expression
+    find_names = names_in_query if guesses.LOOKUPS.isdisjoint(names) else names_in_expression
     return names.union(*map(find_names, strings_in(node)))

@@ -10,23 +10,13 @@ from typing import Any, NamedTuple
 from rustray._base.errors import OptionError
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import magic_statements
+from rustray._loops.compiler import guesses
 
 REFUSAL_PREFIX = "%%remote --map: "
 COLLECTING_METHODS = frozenset({"append", "extend", "add", "update"})
 UNPACKING_METHODS = frozenset({"extend", "update"})
 """These store the items of their argument, and not the argument itself."""
-KEYED_METHODS = frozenset(
-    {"add", "update", "setdefault", "get", "pop", "remove", "discard", "index", "count", "union"}
-)
-"""The first argument of these methods is a key, or has keys."""
 INDEXERS = frozenset({"loc", "iloc", "at", "iat"})
-_MODES = frozenset(
-    {
-        *("no_grad", "enable_grad", "set_grad_enabled", "inference_mode", "autocast", "device"),
-        *("errstate", "printoptions", "option_context", "config_context", "set_options", "rc_context"),
-        *("catch_warnings", "localcontext", "workdps", "workprec", "threadpool_limits", "axes_style"),
-    }
-)
 
 
 def refusal(line: int, reason: str) -> OptionError:
@@ -101,7 +91,7 @@ def called_name(node: ast.AST) -> str:
 def is_mode(item: ast.withitem) -> bool:
     """Return whether a context only switches a library to another mode, so that another process can enter it too."""
     is_style = "style.context(" in ast.unparse(item)
-    return item.optional_vars is None and (called_name(item.context_expr) in _MODES or is_style)
+    return item.optional_vars is None and (called_name(item.context_expr) in guesses.MODES or is_style)
 
 
 def key_expressions(*nodes: ast.AST) -> Iterator[ast.expr]:
@@ -112,7 +102,7 @@ def key_expressions(*nodes: ast.AST) -> Iterator[ast.expr]:
                 yield from _items(key)
             case ast.AugAssign(op=ast.BitOr(), value=key) | ast.BinOp(op=ast.BitOr(), right=key):
                 yield key
-            case ast.Call(args=[key, *_]) if called_name(node) in KEYED_METHODS:
+            case ast.Call(args=[key, *_]) if called_name(node) in guesses.KEYED_METHODS:
                 yield from _items(key)
             case ast.Compare(ops=[ast.In() | ast.NotIn() | ast.Is() | ast.IsNot() | ast.Eq() | ast.NotEq()]):
                 if not isinstance(node.comparators[0], ast.Constant):

@@ -12,7 +12,7 @@ from rustray._base.text import counted
 from rustray._cells.kernel.replays import is_complete, quoted
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.map_owner import saved_runs_of
-from rustray._loops.compiler.effects import DATABASE_METHODS
+from rustray._loops.compiler import guesses
 from rustray._loops.kernel.early_writes import EarlyWrites
 from rustray._loops.kernel.ordered import LateRefusal
 from rustray._loops.kernel.replay import Replay, rows_of
@@ -137,7 +137,7 @@ def _note_partly_written(replay: Replay, space: dict[str, Any]) -> None:
     names = []
     for name in replay.growing.intersection([*replay.plan.body.collected, *counters]) - replay.assigned:
         value = space.get(name)
-        is_database = replay.plan.has_database and not DATABASE_METHODS.isdisjoint(dir(type(value)))
+        is_database = replay.plan.has_database and not guesses.DATABASE_METHODS.isdisjoint(dir(type(value)))
         if is_result(value) and not is_database and file_of(value) is None:
             names.append(name)
     waiting_table(space).replays.note_partly_written(replay.identity, names)

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import contextlib
 import operator
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -28,6 +27,7 @@ from rustray._cells.cell_input import CellInput
 from rustray._cells.variables.random_states import global_generators
 from rustray._integrations.random_numbers import copy_generator, restorer, take_seed
 from rustray._integrations.random_origins import Seeded, SeedOrigins
+from rustray._loops.compiler import guesses
 from rustray._maps.random_numbers import RunState, module_of_stream, stream_id
 from rustray._maps.records import Advice
 
@@ -38,8 +38,6 @@ OVERLAPS = (
     "Iterations with `await` overlap, so your seed does not repeat their random numbers. Create a generator in each "
     "iteration, such as random.Random(i)."
 )
-_GLOBAL_DRAW = re.compile(r"\brandom\.(?!seed|default_rng)[a-z]|\btorch\.rand")
-"""A wrong guess costs only the note `OVERLAPS`."""
 
 
 class _CachedRun(NamedTuple):
@@ -119,7 +117,7 @@ class NotebookSeeds:
             self._compared = {module for module, verdict in verdicts.items() if verdict is not Seeded.NO}
             self._at_start = {module: _present_seed(module) for module in verdicts}
             self.seeds = self._at_start.copy()
-        elif self._seeded and _GLOBAL_DRAW.search(cell.source):
+        elif self._seeded and guesses.GLOBAL_DRAW.search(cell.source):
             self._first_note = OVERLAPS
 
     @contextlib.contextmanager
