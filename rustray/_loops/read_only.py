@@ -10,7 +10,7 @@ from rustray._loops.class_attributes import InternalAttributes, is_definition
 from rustray._runtime.fingerprints.files.events import unobserved
 
 
-class ObjectState:
+class WatchedObject:
     """The state of one object. Random streams, and the caches that a library fills later, are not a part of it."""
 
     def __init__(self, value: object, *, with_generators: bool = False) -> None:
@@ -19,7 +19,7 @@ class ObjectState:
         self._lazy = LazyAttributes()
         self._digest = self._read()
         self._lazy.is_recording = False
-        self._internal = InternalAttributes(value, ObjectState) if is_definition(value) else None
+        self._internal = InternalAttributes(value, WatchedObject) if is_definition(value) else None
 
     def _read(self) -> object:
         with unobserved():  # the reducer of a value may look at files
@@ -39,7 +39,7 @@ class ReadOnlyVariables:
     def __init__(self, space: Mapping[str, object], names: Iterable[str]) -> None:
         self._space = space
         self._states = {
-            name: ObjectState(space[name])
+            name: WatchedObject(space[name])
             for name in sorted(names)
             if name in space and not isinstance(space[name], ModuleType)
         }

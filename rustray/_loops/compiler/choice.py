@@ -17,7 +17,7 @@ from rustray._loops.compiler.induction import find_induction_variables, with_cou
 from rustray._loops.compiler.locate import Candidate, Loop, find_candidates, read_loop
 from rustray._loops.compiler.no_loop import NO_LOOP, library_loop_advice
 from rustray._loops.compiler.plan import InputRules, Planner
-from rustray._loops.compiler.scope import Scope, Variables, names_used_by
+from rustray._loops.compiler.scope import BodyScope, Variables, names_used_by
 from rustray._loops.compiler.syntax import (
     REFUSAL_PREFIX,
     called_name,
@@ -80,7 +80,7 @@ def _is_quick(candidate: Candidate, variables: Variables) -> bool:
         inner_loops -= 1  # it has only one input
     if inner_loops or any(isinstance(node, ast.MatMult | ast.Await) for node in nodes):
         return False
-    effects = Effects(Scope([loop], (), variables))
+    effects = Effects(BodyScope([loop], (), variables))
     return not any(map(effects.weight, calls_in(*loop.body)))
 
 
@@ -97,9 +97,9 @@ def _refusal_in_source(
         variables = variables._replace(space=_expected_variables(loop, variables))
         body = loop.statement.body
         counters = find_induction_variables(
-            Effects(Scope(body, loop.clause.names, variables)), loop.statement.iter
+            Effects(BodyScope(body, loop.clause.names, variables)), loop.statement.iter
         )
-        scope = Scope(body, with_counters(loop.clause, counters).names, variables, private=loop.private)
+        scope = BodyScope(body, with_counters(loop.clause, counters).names, variables, private=loop.private)
         rules = InputRules(counters=[counter.name for counter in counters])
         Planner(Effects(scope), loop, options, rules).plan()
     except OptionError as error:

@@ -12,7 +12,7 @@ from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.carried_variables import depending_on
 from rustray._integrations import class_name, package_of
 from rustray._loops.compiler import guesses
-from rustray._loops.compiler.scope import Scope, member
+from rustray._loops.compiler.scope import BodyScope, member
 from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of
 from rustray._pickling.serialization.global_names import attribute_chains
 
@@ -63,7 +63,7 @@ class Drawing:
         The variables that probably have a part of a figure.
     """
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: BodyScope) -> None:
         self._scope = scope
         calls = {call: _of_pyplot(scope.function(call)) for call in calls_in(*scope.statements)}
         varying = depending_on(set(scope.targets), scope.uses)

@@ -24,7 +24,7 @@ from rustray._integrations.random_numbers import is_generator
 from rustray._integrations.streams import standard_name
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.drawing import Drawing, is_figure_part
-from rustray._loops.compiler.scope import UNKNOWN, Scope, member, names_used_by
+from rustray._loops.compiler.scope import UNKNOWN, BodyScope, member, names_used_by
 from rustray._loops.compiler.syntax import (
     Write,
     called_name,
@@ -75,7 +75,7 @@ class Effects:
         The outside variables that the code seems to change, each with the objects that may change.
     """
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: BodyScope) -> None:
         self.scope = scope
         self.drawing = Drawing(scope)
         self.writes: dict[ast.stmt, Write] = {}

@@ -92,7 +92,7 @@ class Fission:
     draws
         Whether drawing lines are ordered.
     changes_rows
-        See `Plan`.
+        See `LoopPlan`.
     history
         The ordered statements, in the order in which the passes have found them. Only the advice needs it.
     """

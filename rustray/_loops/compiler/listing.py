@@ -6,11 +6,11 @@ import ast
 from collections.abc import Collection
 from textwrap import indent
 
-from rustray._loops.compiler.plan import Plan
+from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.worker.write_log import NEW_WRITES_NAME, WRITES_NAME, WriteLog, text_name
 
 
-def listing(plan: Plan, *, inputs: Collection[str], induction_variables: Collection[str]) -> str:
+def listing(plan: LoopPlan, *, inputs: Collection[str], induction_variables: Collection[str]) -> str:
     """Return the class of each variable of a plain loop, the code of the workers, and the code of the kernel.
 
     The text of an ordered line has a hash that depends on the version of Python. So a label stands for it.

@@ -9,7 +9,7 @@ from types import ModuleType
 
 from rustray._cells.code.once import note_once
 from rustray._loops.compiler.effects import Effects
-from rustray._loops.compiler.scope import Scope
+from rustray._loops.compiler.scope import BodyScope
 from rustray._loops.compiler.syntax import calls_in, names_in
 
 LATE_PAUSE = (
@@ -18,7 +18,7 @@ LATE_PAUSE = (
 )
 
 
-def _is_sleep(call: ast.Call, scope: Scope) -> bool:
+def _is_sleep(call: ast.Call, scope: BodyScope) -> bool:
     if (function := scope.function(call)) is not None:
         return function is time.sleep
     # If only the body imports the function, the notebook does not have its object.
@@ -55,7 +55,7 @@ def follows_call_of_worker(pause: ast.stmt, effects: Effects, ordered: list[ast.
     return slow_calls(effects.scope.statements) > slow_calls(ordered)
 
 
-def note_late_pauses(ordered: Iterable[list[ast.stmt]], scope: Scope) -> None:
+def note_late_pauses(ordered: Iterable[list[ast.stmt]], scope: BodyScope) -> None:
     """Print a note for each pause that has stayed in the `ordered` lines."""
     for statements in ordered:
         for call in calls_in(*statements):

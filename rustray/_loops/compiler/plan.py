@@ -44,7 +44,7 @@ from rustray._loops.shared_parts import Parts, is_immutable, parts_in
 from rustray._loops.worker.write_log import NEW_WRITES_NAME, WRITES_NAME, Body, LoopRules, WriteLog
 
 
-class Plan(NamedTuple):
+class LoopPlan(NamedTuple):
     """A body, divided between the workers and the kernel.
 
     Attributes
@@ -98,7 +98,7 @@ class InputRules(NamedTuple):
     counters: Collection[str] = ()
 
 
-def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) -> Plan | None:
+def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) -> LoopPlan | None:
     """Plan `--map 'x in xs'`, which collects only the variables that have nothing but simple writes.
 
     Return None if there are none. Raises OptionError.
@@ -131,7 +131,7 @@ def _plan(
     rules: LoopRules | None,
     *,
     has_value: bool,
-) -> Plan:
+) -> LoopPlan:
     scope = effects.scope
     start = ast.Assign([ast.Name(WRITES_NAME, ast.Store())], ast.Call(load(NEW_WRITES_NAME), [], []))
     tree = ast.fix_missing_locations(ast.Module([start, *statements], []))
@@ -146,7 +146,7 @@ def _plan(
         write.root.id for write in effects.writes.values() if not isinstance(write.statement, ast.Assign)
     }
     private = scope.private.difference(scope.targets)
-    return Plan(
+    return LoopPlan(
         Body(
             tree,
             tuple(records.lines),
@@ -193,7 +193,7 @@ class Planner:
         outputs = {name for name in used if is_output(scope.values.get(name))}
         self._results = {*effects.changed, *carried, *outputs}
 
-    def plan(self) -> Plan:
+    def plan(self) -> LoopPlan:
         """Raises OptionError."""
         scope = self._scope
         self._check_names()

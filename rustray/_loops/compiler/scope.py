@@ -45,7 +45,7 @@ def member(value: object, attributes: Iterable[str]) -> object:
     return value
 
 
-class Scope:
+class BodyScope:
     """The names in one body. `targets` are the variables of the `for` line, and `inputs` has their first values.
 
     Attributes

@@ -18,7 +18,7 @@ from rustray._base.system.signals import delaying_interrupts
 from rustray._base.text.hidden_names import is_hidden
 from rustray._cells.kernel.replays import quoted
 from rustray._cells.options import RemoteOptions
-from rustray._loops.compiler.plan import Plan
+from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs import LoopInputs
 from rustray._loops.kernel.replay import Replay, rows_of
 from rustray._maps.records import LARGE_LOOP_BYTES
@@ -30,7 +30,7 @@ WAITING = "Over 1 GiB of results wait for the end of the loop. To write them as 
 
 
 def needed_change(
-    plan: Plan,
+    plan: LoopPlan,
     inputs: LoopInputs,
     options: RemoteOptions,
     *,

@@ -15,7 +15,7 @@ from rustray._cells.kernel.arrival import load_bundle
 from rustray._cells.kernel.replays import quoted
 from rustray._cells.kernel.waiting import LoopVariables, waiting_table
 from rustray._cells.variables.records import Reason, WaitingSummary
-from rustray._loops.compiler.plan import Plan
+from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.compiler.scope import UNKNOWN
 from rustray._loops.kernel.inputs import LoopInputs
 from rustray._loops.kernel.replay import Replay
@@ -31,13 +31,13 @@ HAS_FAILED = "That loop has failed or was stopped"
 IS_REFUSED = "That loop was refused, so its results may be wrong"
 
 
-def _unwritten(plan: Plan, kept: Collection[str]) -> set[str]:
+def _unwritten(plan: LoopPlan, kept: Collection[str]) -> set[str]:
     """Return the variables of an iteration that no write assigns. `kept` are the variables of `-o`."""
     own = {name for name in plan.own if not name.startswith("__cell")}
     return own.difference(kept, plan.body.written_names)
 
 
-def leftover_names(plan: Plan, *, kept: Collection[str]) -> frozenset[str]:
+def leftover_names(plan: LoopPlan, *, kept: Collection[str]) -> frozenset[str]:
     """Return the variables that the last iteration sends. The kernel has the unchanged inputs itself."""
     changed = _unwritten(plan, kept) & (plan.code.binds | plan.code.targets.edited)
     imported = {entry.name for entry in plan.code.targets.imports}  # the functions in the results need them
@@ -45,7 +45,7 @@ def leftover_names(plan: Plan, *, kept: Collection[str]) -> frozenset[str]:
 
 
 def leave_variables(
-    space: dict[str, Any], name: str, plan: Plan, inputs: LoopInputs, *, kept: Collection[str]
+    space: dict[str, Any], name: str, plan: LoopPlan, inputs: LoopInputs, *, kept: Collection[str]
 ) -> None:
     """Give the variables of the `for` line the last input, and remove the other variables of the run `name`."""
     unwritten = _unwritten(plan, kept)
@@ -60,7 +60,7 @@ def leave_variables(
     _remove(space, name, unwritten - last_input.keys(), NOT_RETURNED)
 
 
-def remove_after_failure(space: dict[str, Any], name: str, plan: Plan, *, kept: Collection[str]) -> None:
+def remove_after_failure(space: dict[str, Any], name: str, plan: LoopPlan, *, kept: Collection[str]) -> None:
     """Remove the variables of the iterations. The user would take their older values for those of the failure."""
     own = {variable for variable in plan.own if not variable.startswith("__cell")}
     _remove(space, name, own.difference(kept, plan.results, plan.growing), HAS_FAILED)

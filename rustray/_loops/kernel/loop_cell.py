@@ -33,8 +33,8 @@ from rustray._loops.compiler.induction import find_induction_variables, with_cou
 from rustray._loops.compiler.locate import Loop, find_candidates
 from rustray._loops.compiler.notes import note_differences
 from rustray._loops.compiler.pauses import note_late_pauses
-from rustray._loops.compiler.plan import InputRules, Plan, Planner, plan_map
-from rustray._loops.compiler.scope import Scope, Variables, names_used_by
+from rustray._loops.compiler.plan import InputRules, LoopPlan, Planner, plan_map
+from rustray._loops.compiler.scope import BodyScope, Variables, names_used_by
 from rustray._loops.compiler.syntax import key_expressions, names_in, write_of
 from rustray._loops.kernel.early_writes import needed_change
 from rustray._loops.kernel.inputs import LoopInputs
@@ -63,7 +63,7 @@ NOT_ON_SERVER = (
 )
 
 
-class Elements(NamedTuple):
+class CellElements(NamedTuple):
     """The elements of a cell with `--map`, as the map needs them.
 
     Attributes
@@ -112,7 +112,7 @@ class LoopCell:
     name: str
     file: str
     local_file: str
-    run_map: Callable[[Elements], LastPrivate | None]
+    run_map: Callable[[CellElements], LastPrivate | None]
     is_on_server: bool = False
     _has_reached_loop: bool = False
 
@@ -157,7 +157,9 @@ class LoopCell:
         rules = InputRules(counters=[counter.name for counter in counters])
         plan = Planner(self._effects(loop, loop.statement.body, clause), loop, self.options, rules).plan()
         record = self._record(plan, clause, from_value=(), head=[element.input])
-        self.run_map(Elements(plan.code, record, [clause], lambda: Inputs([element.input]), None, loop.line))
+        self.run_map(
+            CellElements(plan.code, record, [clause], lambda: Inputs([element.input]), None, loop.line)
+        )
 
     def _run_loop(self, loop: Loop) -> None:
         self._has_reached_loop = True
@@ -192,7 +194,7 @@ class LoopCell:
             _report(f"The loop has no inputs. {used_up if iterators else hint}".strip())
             space.update({variable: [] for variable in self.options.wanted})
 
-    def _run_iterations(self, loop: Loop, elements: Elements) -> None:
+    def _run_iterations(self, loop: Loop, elements: CellElements) -> None:
         """Run the map, and update the variables of the iterations."""
         assert elements.replay and elements.replay.plan and elements.replay.inputs
         space = self.shell.user_ns
@@ -219,7 +221,7 @@ class LoopCell:
         search.add_names(use.name for use in self.code.uses.inputs if use.line <= last_line)
         return search.names
 
-    def _prepare(self, loop: Loop, from_value: tuple[str, ...]) -> Elements | None:
+    def _prepare(self, loop: Loop, from_value: tuple[str, ...]) -> CellElements | None:
         """Evaluate the `for` line, and plan the loop. Return None if it has no inputs."""
         created = new_variables(loop, self.shell.user_ns)
         statements = _keeping_value(loop.statement.body) if from_value else loop.statement.body
@@ -249,7 +251,7 @@ class LoopCell:
             }
         of_blocks = {name.id for name in names_in(*loop.contexts)}
         needs_block = loop.has_cleanup and bool(plan.records.code or of_blocks.intersection(plan.results))
-        return Elements(
+        return CellElements(
             plan.code,
             self._record(plan, clause, from_value, inputs.head),
             [clause],
@@ -278,10 +280,10 @@ class LoopCell:
         inputs: Sequence[dict[str, object]] = (),
     ) -> Effects:
         variables = _variables(self.shell)
-        return Effects(Scope(statements, clause.names, variables, private=loop.private, inputs=inputs))
+        return Effects(BodyScope(statements, clause.names, variables, private=loop.private, inputs=inputs))
 
     def _record(
-        self, plan: Plan, clause: MapClause, from_value: tuple[str, ...], head: Sequence[object]
+        self, plan: LoopPlan, clause: MapClause, from_value: tuple[str, ...], head: Sequence[object]
     ) -> CellInput:
         record = CellInput(
             self.code.source,
@@ -298,7 +300,7 @@ class LoopCell:
         for_map(self.shell, plan.code, record, head)
         return record
 
-    def _notes(self, loop: Loop, plan: Plan) -> Iterator[str]:
+    def _notes(self, loop: Loop, plan: LoopPlan) -> Iterator[str]:
         if plan.ordered_lines:
             yield f"In the notebook, in order: {_line_numbers(plan.ordered_lines)}."
         if self.options.private:
@@ -312,7 +314,7 @@ def plan_writes(
     wanted: Collection[str],
     *,
     has_value: bool,
-) -> Plan | None:
+) -> LoopPlan | None:
     """Plan a cell with `--map 'x in xs'`. Return None if it collects nothing. Raises OptionError."""
     roots = {write.root for write in map(write_of, ast.walk(code.tree)) if write}
     if not roots:
@@ -321,7 +323,7 @@ def plan_writes(
     named = {name.id for name in names_in(code.tree) if name not in roots}
     _fetch(shell, {root.id for root in roots}.difference(named, wanted, targets))
     of_scripts = with_script_variables(shell, dataclasses.replace(code, reads=()), targets).reads
-    effects = Effects(Scope(code.tree.body, targets, _variables(shell)))
+    effects = Effects(BodyScope(code.tree.body, targets, _variables(shell)))
     plan = plan_map(effects, excluded=[*wanted, *of_scripts], has_value=has_value)
     if plan is None:
         return None

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.errors import OptionError
 from rustray._base.model.atoms import ATOMS
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 from rustray._loops.worker.aliases import ORIGINAL_DEPTH
 from rustray._loops.worker.file_order import LaterUses
 from rustray._loops.worker.guards import EARLIER_ITERATION
@@ -81,8 +81,8 @@ class OrderedLines:
         self._inputs = inputs
         # The notebook may have assigned variables since the start of a background run.
         self._restored = {name: value for name, value in outside.items() if space.get(name) is not value}
-        self._in_use: ObjectState | None = None
-        self._detached: list[ObjectState] = []
+        self._in_use: WatchedObject | None = None
+        self._detached: list[WatchedObject] = []
         self.index = 0
         self.show_output: Callable[[int, int], None] | None = None
         self.originals: dict[int, object] = {}
@@ -131,10 +131,10 @@ class OrderedLines:
             known = {**self._outside, **self._inputs(self.index)}
             self.originals = {id(value): known[name] for name, value in originals.items() if name in known}
         if in_use:
-            self._in_use = ObjectState(self.with_originals(in_use), with_generators=True)
+            self._in_use = WatchedObject(self.with_originals(in_use), with_generators=True)
         # `Replay` compares the originals themselves.
         if copies := [value for value in detached if id(value) not in self.originals]:
-            self._detached.append(ObjectState(self.with_originals(copies), with_generators=True))
+            self._detached.append(WatchedObject(self.with_originals(copies), with_generators=True))
 
     def with_originals(self, value: Any, depth: int = ORIGINAL_DEPTH) -> Any:
         """Replace the copies in a value. A container changes in place, because other records may have it too."""
@@ -174,7 +174,7 @@ class OrderedLines:
             _check(self._detached.pop())
 
 
-def _check(state: ObjectState) -> None:
+def _check(state: WatchedObject) -> None:
     if state.has_changed():
         raise LateRefusal(
             "%%remote --map: the notebook has changed an object that the iterations also use under another name, as in "

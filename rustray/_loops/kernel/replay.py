@@ -19,7 +19,7 @@ from rustray._cells.kernel.replays import PendingWrites, quoted
 from rustray._cells.variables.digests import digest
 from rustray._cells.variables.random_states import read_states
 from rustray._loops.compiler.notes import note_lost_gradient
-from rustray._loops.compiler.plan import Plan
+from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.file_order import OrderedFiles
 from rustray._loops.kernel.inputs import LoopInputs
 from rustray._loops.kernel.ordered import LateRefusal, OrderedLines
@@ -27,7 +27,7 @@ from rustray._loops.kernel.receivers import RECEIVER_NAMES, with_receiver
 from rustray._loops.kernel.second_run import file_lengths, is_result, list_lengths
 from rustray._loops.kernel.slow_lines import LineTimes, ordered_lines, watching
 from rustray._loops.kernel.unaliased import is_memory_map
-from rustray._loops.read_only import ObjectState, ReadOnlyVariables
+from rustray._loops.read_only import ReadOnlyVariables, WatchedObject
 from rustray._loops.worker.write_log import KERNEL_NAME
 from rustray._maps.saved.records import PlannedWrites
 from rustray._maps.state import MISSING, MapState
@@ -47,7 +47,7 @@ IN_TRY = (
 _HOLE = re.compile(r"_\d+")
 
 
-class Rows(NamedTuple):
+class LoggedRows(NamedTuple):
     """The results of a run.
 
     Attributes
@@ -126,7 +126,7 @@ class Replay(PendingWrites):
         Shows the workers' output up to an iteration and a number of its ordered lines. None without ordered output.
     """
 
-    plan: Plan | None = None
+    plan: LoopPlan | None = None
     file: str = "<loop>"
     inputs: LoopInputs | None = None
     outside: Mapping[str, object] = field(default_factory=dict)
@@ -142,7 +142,7 @@ class Replay(PendingWrites):
     damaged: Collection[str] = ()
     on_guard: Callable[[Callable[[], bool]], None] | None = None  # see `MapState.guard_snapshot`
     _obstacle: str = ""
-    _originals: ObjectState | None = None
+    _originals: WatchedObject | None = None
     _attempt: _Attempt | None = None
     _before: Written | None = None
     _appended: Collection[str] = ()
@@ -186,7 +186,7 @@ class Replay(PendingWrites):
             unwritten=self.unwritten,
         )
 
-    def postpone(self, rows: Rows, space: dict[str, Any]) -> None:
+    def postpone(self, rows: LoggedRows, space: dict[str, Any]) -> None:
         """The cell ends without the other writes. Other cells may run before `%rustray get` asks for them.
 
         `rows` has no records. Raises LateRefusal, because the early writes stay in the notebook.
@@ -207,13 +207,13 @@ class Replay(PendingWrites):
             self.outside = {}
             self._attempt = None
         elif self.plan and self.plan.ordered_lines:
-            self._originals = ObjectState([self.outside, self.inputs and self.inputs.stored])
+            self._originals = WatchedObject([self.outside, self.inputs and self.inputs.stored])
 
-    def run_early(self, rows: Rows, space: dict[str, Any]) -> None:
+    def run_early(self, rows: LoggedRows, space: dict[str, Any]) -> None:
         """Carry out the writes of the next iterations of a running loop. Raises their errors, and OptionError."""
         self._run(rows, space, is_last=False)
 
-    def _continued(self, rows: Rows, data: list[str], space: dict[str, Any]) -> _Attempt:
+    def _continued(self, rows: LoggedRows, data: list[str], space: dict[str, Any]) -> _Attempt:
         """Return the attempt of the early writes, or begin a new one."""
         plan = self.plan
         if self._attempt is None:
@@ -237,7 +237,7 @@ class Replay(PendingWrites):
         digests = self._attempt.digests
         return any(name in self.assigned or digest(space.get(name)) != digests[name] for name in digests)
 
-    def run(self, rows: Rows, space: dict[str, Any]) -> None:
+    def run(self, rows: LoggedRows, space: dict[str, Any]) -> None:
         """Carry out the writes of the finished iterations. Raises their errors, and OptionError."""
         if self._originals is not None and self._originals.has_changed():
             self._obstacle = "the notebook has changed an object that its ordered lines may read"
@@ -264,7 +264,7 @@ class Replay(PendingWrites):
         if self.plan and self.plan.body.loop:
             note_lost_gradient(space, written=self.plan.results, read=self.plan.read)
 
-    def _run(self, rows: Rows, space: dict[str, Any], *, is_last: bool) -> None:
+    def _run(self, rows: LoggedRows, space: dict[str, Any], *, is_last: bool) -> None:
         """Write a portion. The guards that read all variables or all files follow only the last one."""
         data = [variable for variable in rows.collected if is_result(space.get(variable))]
         try:
@@ -289,7 +289,7 @@ class Replay(PendingWrites):
                 error.add_note(self._advice(error, rows))
             raise
 
-    def _advice(self, error: BaseException, rows: Rows) -> str:
+    def _advice(self, error: BaseException, rows: LoggedRows) -> str:
         sentences = [f"The notebook has written {counted(self.written, 'iteration')}."]
         frames = traceback.walk_tb(error.__traceback__)
         line = next((line for frame, line in frames if frame.f_code.co_filename == self.file), 0)
@@ -305,7 +305,7 @@ class Replay(PendingWrites):
 
     @contextlib.contextmanager
     def _comparing_files(
-        self, rows: Rows, space: dict[str, Any], attempt: _Attempt, *, is_last: bool
+        self, rows: LoggedRows, space: dict[str, Any], attempt: _Attempt, *, is_last: bool
     ) -> Iterator[None]:
         """Raise LateRefusal if the ordered lines and the workers needed their plain order in a file."""
         if self.plan and not self.has_ordered_lines:
@@ -359,7 +359,7 @@ class Replay(PendingWrites):
         if self.plan is None or not can_be_shared:
             return lambda: None
         read = ReadOnlyVariables(space, self.plan.read)
-        inputs = ObjectState(self.inputs and self.inputs.stored)
+        inputs = WatchedObject(self.inputs and self.inputs.stored)
         if self.on_guard is not None:
             self.on_guard(lambda: bool(read.change()) or inputs.has_changed())
 
@@ -374,7 +374,7 @@ class Replay(PendingWrites):
 
         return compare
 
-    def _write(self, rows: Rows, space: dict[str, Any], attempt: _Attempt) -> None:
+    def _write(self, rows: LoggedRows, space: dict[str, Any], attempt: _Attempt) -> None:
         plan = self.plan
         kernel = attempt.kernel
         show_output = kernel.show_output = self.show_output
@@ -420,7 +420,7 @@ def _write_row(
     kernel.end_iteration()
 
 
-def _create_again(variables: Collection[str], rows: Rows) -> str:
+def _create_again(variables: Collection[str], rows: LoggedRows) -> str:
     return (
         f"Create {quoted(variables)} as before the loop, and then run: %rustray get {shlex.quote(rows.name)}"
     )
@@ -446,9 +446,9 @@ def _compiled(text: str, file: str, line: int) -> tuple[Any, int]:
     return definitions["write"].__code__.replace(co_name="<module>", co_qualname="<module>"), len(holes)
 
 
-def rows_of(state: MapState, name: str, indices: Iterable[int]) -> Rows:
+def rows_of(state: MapState, name: str, indices: Iterable[int]) -> LoggedRows:
     """Return the next iterations that are not written yet."""
-    return Rows(
+    return LoggedRows(
         name,
         state.layout.collected or (),
         _records_of(state, indices),

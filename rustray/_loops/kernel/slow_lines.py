@@ -119,7 +119,7 @@ def other_lines(statements: list[ast.stmt], loop: Loop) -> LineTimes:
 
 
 def ordered_lines(advice: Mapping[int, str]) -> LineTimes:
-    """Return the measurement for the replay of a loop. `advice` is `Plan.slow_advice`."""
+    """Return the measurement for the replay of a loop. `advice` is `LoopPlan.slow_advice`."""
 
     def explain(line: int) -> str:
         return f"The slowest is line {line}. {advice.get(line, '')}" if line else ""

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations import class_name
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 from rustray._loops.shared_parts import Parts, outermost, parts_in
 from rustray._pickling.serialization.changes import is_constant
 from rustray._pickling.serialization.hooks import collecting
@@ -122,7 +122,7 @@ class EscapedObjects:
         self._unread: list[object] = []
         self._of_lines: list[object] = []
         self._items: list[object] = []
-        self._states: list[tuple[int, ObjectState]] = []
+        self._states: list[tuple[int, WatchedObject]] = []
         self._keys: list[tuple[int, object]] = []
         self.refusal = ""
 
@@ -151,13 +151,13 @@ class EscapedObjects:
             self.add(value, is_read=True)
         self._of_lines += self._handed[count:]
         if self._unread:
-            self._states.append((line, ObjectState(self._unread, with_generators=True)))
+            self._states.append((line, WatchedObject(self._unread, with_generators=True)))
             self._unread = []
 
     def pin(self, value: object, private: Iterable[object], line: int) -> None:
         """Demand that the parts of `private` objects in a value stay as they are at this line."""
         if parts_in([value]) and (shared := outermost([value], Parts(parts_in(private)).__contains__)):
-            self._states.append((line, ObjectState(shared)))
+            self._states.append((line, WatchedObject(shared)))
 
     def expose(self, live: Iterable[object]) -> None:
         """The kernel may change the values so far, while the iteration continues with the `live` ones."""

@@ -16,7 +16,7 @@ from rustray._base.text import byte_size
 from rustray._cells.variables.packing import content_hash
 from rustray._cells.variables.pickles import Writer
 from rustray._cells.variables.records import Bundle, Reason, WaitingSummary
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 from rustray._loops.shared_parts import Parts, outermost, parts_in
 from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.parts import Place, connected, find, parts_of, place_of
@@ -50,7 +50,7 @@ class LastPrivate:
     stored: object = None
     detached: set[str] = field(default_factory=set)
     of_row: dict[str, object] = field(default_factory=dict)
-    _row: ObjectState | None = None
+    _row: WatchedObject | None = None
 
     def connect(self, row: Sequence[object]) -> None:
         """In the kernel, find the objects of the row. This must happen before its writes, which may change them."""
@@ -58,7 +58,7 @@ class LastPrivate:
             with contextlib.suppress(LookupError):  # an object has left this part out of its pickle
                 self.of_row[name] = find(place, {_ROW: row})
         if self.detached:
-            self._row = ObjectState(row, with_generators=True)
+            self._row = WatchedObject(row, with_generators=True)
 
     def outdated(self) -> set[str]:
         """Return the variables that may have missed a change by the writes, as in `d[k] = y` and `d[k] *= 2`."""

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system.modules import imported
 from rustray._integrations.array_copies import copy_array, has_objects, have_same_bits, is_sparse, numbers_of
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 from rustray._pickling.serialization.changes import is_constant
 from rustray._pickling.serialization.hooks import is_bare_array
 from rustray._pickling.serialization.parts import is_plain_data
@@ -183,12 +183,12 @@ class Snapshot:
         if is_container(value):
             self._items = self._then if has_only_scalars(value) else copy.copy(value)
         self._containers = copier.containers
-        self._shared = ObjectState(copier.shared) if copier.shared else None
+        self._shared = WatchedObject(copier.shared) if copier.shared else None
         self._numbers: list[tuple[object, object]] = []
-        self._states: list[ObjectState] = []
+        self._states: list[WatchedObject] = []
         for original, copied in copier.arrays:
             if (numbers := numbers_of(copied)) is None:
-                self._states.append(ObjectState(original))
+                self._states.append(WatchedObject(original))
             else:
                 self._numbers.append((original, numbers))
         self.recorded = value
@@ -209,4 +209,4 @@ class Snapshot:
         for original, numbers in self._numbers:
             if not have_same_bits(numbers_of(original), numbers):
                 return True
-        return any(map(ObjectState.has_changed, self._states))
+        return any(map(WatchedObject.has_changed, self._states))

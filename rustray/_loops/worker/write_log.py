@@ -19,7 +19,7 @@ from types import GeneratorType
 from typing import Any, NamedTuple
 
 from rustray._integrations.array_copies import may_yield_views
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 from rustray._loops.worker.aliases import EscapedObjects, Outside
 from rustray._loops.worker.file_order import LaterFiles
 from rustray._loops.worker.snapshots import (
@@ -174,7 +174,7 @@ class WriteLog(list[object]):
 
     _has_snapshots = False
     _later_files: LaterFiles | None = None
-    inputs: Sequence[tuple[str, ObjectState]] = ()
+    inputs: Sequence[tuple[str, WatchedObject]] = ()
     globals_before: dict[str, object] | None = None
     swallowed: Sequence[str | None] = ()
     folders: Sequence[tuple[str, int]] = ()
@@ -340,7 +340,7 @@ class WriteLog(list[object]):
 
     def watch_input(self, name: str, value: object) -> None:
         if type(value) not in scalars and not (is_scalar(value) or is_constant(value)):
-            self.inputs = [*self.inputs, (name, ObjectState(value))]
+            self.inputs = [*self.inputs, (name, WatchedObject(value))]
 
     def watch_globals(self) -> None:
         self.globals_before = sys._getframe(1).f_globals.copy()

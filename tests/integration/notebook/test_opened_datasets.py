@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 
 
 @pytest.mark.parametrize(
@@ -27,6 +27,6 @@ def test_reading_an_opened_dataset_is_no_change(tmp_path: Path, use: str, is_cha
 
     xarray.Dataset({"rain": ("t", [1.0, float("nan")])}).to_netcdf(tmp_path / "rain.nc", engine="scipy")
     with xarray.open_dataset(tmp_path / "rain.nc", engine="scipy") as dataset:
-        state = ObjectState(dataset)
+        state = WatchedObject(dataset)
         exec(use, {"ds": dataset})
         assert state.has_changed() is is_change

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from rustray._cells.variables.digests import digest
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 
 FRAME = (
     "import pandas as pd\nx = pd.DataFrame({'a': [1.0, 2.0, None], 's': list('xyx')})\nx['b'] = x.a * 2\n"
@@ -82,7 +82,7 @@ def test_each_change_in_a_large_container_is_noticed(change: str, extra: str) ->
     rows: list[object] = [{"id": number, "tags": tags} for number in range(10_000)]
     rows.append(eval(extra))
     before = digest(rows)
-    state = ObjectState(rows)
+    state = WatchedObject(rows)
     assert digest(rows) == before and not state.has_changed()
     exec(change)
     assert state.has_changed()
@@ -143,7 +143,7 @@ def test_a_change_in_one_of_many_instances_is_noticed(definition: str, change: s
     for star in stars:
         star.fluxes = []
     before = digest(stars)
-    state = ObjectState(stars)
+    state = WatchedObject(stars)
     assert digest(stars) == before and not state.has_changed()
     exec(change, space)
     assert state.has_changed()

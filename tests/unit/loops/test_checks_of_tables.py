@@ -7,7 +7,7 @@ from typing import Any
 import pandas as pd
 import pytest
 
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 
 CHANGES = """
 table.loc[1, "number"] = -0.0
@@ -67,7 +67,7 @@ def tables(rows: int) -> dict[str, Any]:
 @pytest.mark.parametrize("change", CHANGES)
 def test_each_change_of_a_table_is_noticed(change: str, rows: int) -> None:
     variables = tables(rows)
-    state = ObjectState(variables[change.partition(".")[0].partition("[")[0]])
+    state = WatchedObject(variables[change.partition(".")[0].partition("[")[0]])
     assert not state.has_changed()
     exec(change, {"pd": pd, **variables})
     assert state.has_changed()
@@ -75,7 +75,7 @@ def test_each_change_of_a_table_is_noticed(change: str, rows: int) -> None:
 
 def test_reading_a_table_is_no_change() -> None:
     for table in tables(4).values():
-        state = ObjectState(table)
+        state = WatchedObject(table)
         _kept = repr(table), table.describe(), pd.concat([table, table]), table.iloc[1:], table.sort_index()
         assert not state.has_changed()
 
@@ -83,7 +83,7 @@ def test_reading_a_table_is_no_change() -> None:
 def test_the_check_of_a_table_does_not_visit_its_pickle(monkeypatch: pytest.MonkeyPatch) -> None:
     pickled: list[object] = []
     monkeypatch.setattr(pd.DataFrame, "__getstate__", lambda table: pickled.append(table))
-    ObjectState(tables(4))
+    WatchedObject(tables(4))
     assert not pickled
 
 
@@ -91,7 +91,7 @@ def test_records_may_be_repeated_and_have_cycles() -> None:
     record: dict[str, object] = {"score": 1}
     records = [record] * 10_000
     record.update(itself=record, all=records)
-    state = ObjectState(records)
+    state = WatchedObject(records)
     assert not state.has_changed()
     record["score"] = 2
     assert state.has_changed()

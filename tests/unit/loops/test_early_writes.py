@@ -15,7 +15,7 @@ from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.system.signals import signal_handlers
 from rustray._loops.kernel import replay as replay_module
 from rustray._loops.kernel.early_writes import EarlyWrites
-from rustray._loops.kernel.loop_cell import Elements
+from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.kernel.replay import rows_of
 from rustray._loops.worker.mapped_cell import MappedCell
 from rustray._maps import progress
@@ -33,7 +33,7 @@ class LargeLoops(LocalNotebook):
 
     failing: int | None = None
 
-    def _run_map(self, elements: Elements) -> None:
+    def _run_map(self, elements: CellElements) -> None:
         assert elements.replay and elements.input.body
         inputs = list(elements.inputs().peek())
         build = elements.input.pack(MappedCell)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rustray._loops.kernel import inputs
-from rustray._loops.kernel.loop_cell import Elements
+from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.worker.lastprivate import LastPrivate
 from tests.support.loops_in_process import LocalNotebook, assert_like_plain
 
@@ -19,7 +19,7 @@ class OwnFolds(KFold):
 
 
 class InputsNotebook(LocalNotebook):
-    def _run_map(self, elements: Elements) -> LastPrivate:
+    def _run_map(self, elements: CellElements) -> LastPrivate:
         self.inputs = elements.inputs()
         return super()._run_map(elements._replace(inputs=lambda: self.inputs))
 

@@ -15,7 +15,7 @@ import matplotlib.pyplot as plt
 import pytest
 
 from rustray._loops.compiler.listing import listing
-from rustray._loops.kernel.loop_cell import Elements
+from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.worker.lastprivate import LastPrivate
 from tests.support.loops_in_process import LocalNotebook
 
@@ -24,7 +24,7 @@ RULE = f"\n{'-' * 80}\n\n"
 
 
 class ListingNotebook(LocalNotebook):
-    def _run_map(self, elements: Elements) -> LastPrivate:
+    def _run_map(self, elements: CellElements) -> LastPrivate:
         replay = elements.replay
         assert replay and replay.plan and replay.inputs
         self.listing = listing(

@@ -7,7 +7,7 @@ import ast
 import pytest
 
 from rustray._loops.compiler.effects import Effects
-from rustray._loops.compiler.scope import Scope, Variables
+from rustray._loops.compiler.scope import BodyScope, Variables
 from tests.support.loops_in_process import LocalNotebook
 
 SILENT = (
@@ -36,5 +36,5 @@ SHOWING = (
 def test_which_lines_may_show_output(line: str) -> None:
     notebook = LocalNotebook("def report(y):\n    print(y)")
     statements = ast.parse(line).body
-    effects = Effects(Scope(statements, ["y"], Variables(notebook.space, {})))
+    effects = Effects(BodyScope(statements, ["y"], Variables(notebook.space, {})))
     assert effects.may_show_output(*statements) == (line in SHOWING)

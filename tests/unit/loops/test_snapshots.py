@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from rustray._base.errors import OptionError
-from rustray._loops.kernel.replay import Replay, Rows
+from rustray._loops.kernel.replay import LoggedRows, Replay
 from rustray._loops.worker.snapshots import ALL_LEVELS, ChangedLater, Snapshot
 from rustray._loops.worker.write_log import WriteLog
 from tests.support.changing_values import SETUP
@@ -113,7 +113,7 @@ def test_a_row_of_version_0_9_replays() -> None:
     value = pickle.loads(b"crustray.stable\nChangedLater\n((I1\nl(I2\nltR.")
     row = ["h[_1] = __stored__(h, _0)", value, 0, "d[_1] = __stored__(d, _0)", value, 0]
     space = LocalNotebook("h, d = np.zeros((1, 1)), {}").space
-    Replay().run(Rows("old", ["h", "d"], [row], str), space)
+    Replay().run(LoggedRows("old", ["h", "d"], [row], str), space)
     assert (space["h"].tolist(), space["d"]) == ([[1]], {0: [2]})
 
 
