@@ -62,7 +62,7 @@ class CellInput:
         Only with `--map`: the statements that replace `source`, if the kernel replays their writes.
     unset
         The variables that the cell reads, but that an earlier loop or remote cell has left without a value.
-    leftovers
+    lastprivate
         Only for a plain loop: the variables that its last iteration sends.
     autoreloaded
         Only with `-w`: the modules to reload if their files have changed, because the notebook uses `%autoreload`.
@@ -83,7 +83,7 @@ class CellInput:
     own: frozenset[str] = frozenset()
     body: Body | None = None
     unset: frozenset[str] = frozenset()
-    leftovers: frozenset[str] = frozenset()
+    lastprivate: frozenset[str] = frozenset()
     autoreloaded: Sequence[str] = ()
     from_value: tuple[str, ...] = ()
     existing_wins: bool = False

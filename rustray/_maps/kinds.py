@@ -103,8 +103,8 @@ class CheckedCall:
     ----------
     receiver
         The global variables for the functions in the inputs.
-    pack_leftovers
-        A successful call with `is_last=True` sets it. It returns `Outcome.leftovers`, and the values that wait.
+    pack_lastprivate
+        A successful call with `is_last=True` sets it. It returns `Outcome.lastprivate`, and the values that wait.
     has_private_objects
         Whether elements may change variables. A failed element may not have restored them, so no other may follow it.
     """
@@ -112,7 +112,7 @@ class CheckedCall:
     has_private_objects = False
     check: BatchCheck | None = None
     receiver: Receiver | None = None
-    pack_leftovers: Callable[[], tuple[object, Sequence[object]]] | None = None
+    pack_lastprivate: Callable[[], tuple[object, Sequence[object]]] | None = None
 
 
 @dataclass(frozen=True)

@@ -555,8 +555,8 @@ class Outcome:
         The report for the cache. Only a successful cell with `--cache` and without `--map` has one.
     usage
         The CPU time and memory that the task has used, or None if they were not measured.
-    leftovers
-        The `cells.leftovers.Leftovers` of a plain loop's last iteration, or None. They are never saved.
+    lastprivate
+        The `LastPrivate` of a plain loop's last iteration, or None. They are never saved.
     check_s
         The seconds that a `kinds.BatchCheck` adds to each batch.
     recording_s
@@ -580,7 +580,7 @@ class Outcome:
     generator_states: dict[int, bytes] | None = None
     cell: CellReport | None = None
     usage: RunUsage | None = None
-    leftovers: Any = None
+    lastprivate: Any = None
     check_s: float = 0.0
     recording_s: float = 0.0
 
@@ -658,7 +658,7 @@ class Piece(NamedTuple):
 
     Their values begin at `offset` in the outcome. `errors` contains the packed errors by the index of their element.
     In a plain loop, `files` contains the files that each iteration has used, for the check of its ordered lines.
-    `waiting` is the ref of the large values of `Outcome.leftovers`, or None.
+    `waiting` is the ref of the large values of `Outcome.lastprivate`, or None.
     """
 
     indices: Sequence[int]

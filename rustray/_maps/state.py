@@ -165,7 +165,7 @@ class MapState:
         self.warnings = RepeatedWarnings()
         self.loop_output: OrderedOutput | None = None
         self.card_cell: str | None = None
-        self._leftovers: Any = None
+        self._lastprivate: Any = None
         self.written = 0
         self.is_written_early = False
         self.memory_advice = ""
@@ -248,11 +248,11 @@ class MapState:
             self._unpack(piece, values, errors)
         elif not outcome.is_plain:
             values = list(map(decode, values))
-        if outcome.leftovers is not None and values[-1] is not MISSING:
-            self._leftovers = outcome.leftovers
-            self._leftovers.stored = piece.waiting
+        if outcome.lastprivate is not None and values[-1] is not MISSING:
+            self._lastprivate = outcome.lastprivate
+            self._lastprivate.stored = piece.waiting
             if type(values[-1]) is not StoredValue:
-                self._leftovers.connect(values[-1])
+                self._lastprivate.connect(values[-1])
         if type(indices) is range:
             self.values[indices.start : indices.stop] = values
             self.seconds[indices.start : indices.stop] = seconds
@@ -325,15 +325,15 @@ class MapState:
             return value
         with stored_values.naming_saved_run(self.saved_id):
             value = self._stored_values.load(value)
-        if self._leftovers is not None and index == len(self.values) - 1:
-            self._leftovers.connect(value)
+        if self._lastprivate is not None and index == len(self.values) - 1:
+            self._lastprivate.connect(value)
         return value
 
-    def take_leftovers(self) -> Any:
-        """Return `Outcome.leftovers` once, or None if no worker has finished the last iteration of a plain loop."""
-        leftovers = self._leftovers
-        self._leftovers = None
-        return leftovers
+    def take_lastprivate(self) -> Any:
+        """Return `Outcome.lastprivate` once, or None if no worker has finished the last iteration of a plain loop."""
+        lastprivate = self._lastprivate
+        self._lastprivate = None
+        return lastprivate
 
     def download(self) -> None:
         """Copy the values that are only on a server into the object store of this machine."""

@@ -21,11 +21,11 @@ class Cause(NamedTuple):
     names: frozenset[str]
 
 
-def first_cause(work: ast.expr, effects: Effects, split: Fission) -> Cause:
+def first_cause(work: ast.expr, effects: Effects, fission: Fission) -> Cause:
     """`work` is a part of an ordered statement."""
-    history = list(split.history.values())
+    history = list(fission.history.values())
     changed = history[0].ordered
-    used = effects.used_by(work) & split.ordered
+    used = effects.used_by(work) & fission.ordered
     if used & changed:
         return Cause(work, changed & used)
     link = next((link for link in history if _contains(link, work)), history[0])
@@ -41,7 +41,7 @@ def first_cause(work: ast.expr, effects: Effects, split: Fission) -> Cause:
         if used:
             link = _origin(used, earlier)
         elif link.effect is not None:
-            link = split.history[link.effect]
+            link = fission.history[link.effect]
         elif inner:
             link = inner[0]
         else:

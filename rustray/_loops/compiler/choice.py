@@ -13,7 +13,7 @@ from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.effects import Effects, has_slow_name
-from rustray._loops.compiler.induction import find_induction_variables, with_counters
+from rustray._loops.compiler.induction import find_induction_variables, with_inductions
 from rustray._loops.compiler.locate import Candidate, Loop, find_candidates, read_loop
 from rustray._loops.compiler.no_loop import NO_LOOP, library_loop_advice
 from rustray._loops.compiler.plan import InputRules, Planner
@@ -96,11 +96,13 @@ def _refusal_in_source(
         loop = read_loop(statements, candidate, options)
         variables = variables._replace(space=_expected_variables(loop, variables))
         body = loop.statement.body
-        counters = find_induction_variables(
+        inductions = find_induction_variables(
             Effects(BodyScope(body, loop.clause.names, variables)), loop.statement.iter
         )
-        scope = BodyScope(body, with_counters(loop.clause, counters).names, variables, private=loop.private)
-        rules = InputRules(counters=[counter.name for counter in counters])
+        scope = BodyScope(
+            body, with_inductions(loop.clause, inductions).names, variables, private=loop.private
+        )
+        rules = InputRules(inductions=[induction.name for induction in inductions])
         Planner(Effects(scope), loop, options, rules).plan()
     except OptionError as error:
         return with_user_names(str(error)).removeprefix(REFUSAL_PREFIX)

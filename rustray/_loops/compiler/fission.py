@@ -87,7 +87,7 @@ class Fission:
         The variables with simple writes.
     write_lines
         These writes, `without_values`.
-    seen
+    read_in_kernel
         The variables that the ordered code may use.
     draws
         Whether drawing lines are ordered.
@@ -103,17 +103,17 @@ class Fission:
     ordered_statements: tuple[ast.stmt, ...]
     written: frozenset[str]
     write_lines: tuple[str, ...]
-    seen: frozenset[str]
+    read_in_kernel: frozenset[str]
     draws: bool
     changes_rows: bool
     history: Mapping[ast.stmt, Ordering]
 
 
 def divide(
-    effects: Effects, ordered: Iterable[str], *, is_loop: bool, counters: Collection[str] = ()
+    effects: Effects, ordered: Iterable[str], *, is_loop: bool, inductions: Collection[str] = ()
 ) -> Fission:
-    """Divide a body, given its first `ordered` variables. The workers advance the `counters`."""
-    passes = _Passes(effects, ordered, is_loop=is_loop, counters=counters)
+    """Divide a body, given its first `ordered` variables. The workers advance the `inductions`."""
+    passes = _Passes(effects, ordered, is_loop=is_loop, inductions=inductions)
     while True:
         before = passes.progress()
         fission = passes.run_next()
@@ -125,14 +125,14 @@ class _Passes:
     """What the passes over one body have learned. It only grows, so they reach a fixed point."""
 
     def __init__(
-        self, effects: Effects, ordered: Iterable[str], *, is_loop: bool, counters: Collection[str]
+        self, effects: Effects, ordered: Iterable[str], *, is_loop: bool, inductions: Collection[str]
     ) -> None:
         self._effects = effects
         self._scope = effects.scope
         self._is_loop = is_loop
-        self._counters = counters
+        self._inductions = inductions
         self._ordered = set(ordered)
-        self._seen: set[str] = set()
+        self._read_in_kernel: set[str] = set()
         self._draws = is_loop and effects.drawing.is_common
         self._whole: set[ast.stmt] = set()  # the blocks that the kernel runs with their first line
         self._keys: set[str] = set()  # the ordered variables whose objects may become keys
@@ -160,14 +160,14 @@ class _Passes:
             ordered_statements=tuple(self._ordered_statements),
             written=frozenset(self._written),
             write_lines=tuple(self._write_lines),
-            seen=frozenset(self._seen),
+            read_in_kernel=frozenset(self._read_in_kernel),
             draws=self._draws,
             changes_rows=self._changes_rows,
             history=dict(self._history),
         )
 
     def progress(self) -> tuple[int, ...]:
-        return len(self._ordered), len(self._seen), len(self._whole), len(self._keys), self._draws
+        return len(self._ordered), len(self._read_in_kernel), len(self._whole), len(self._keys), self._draws
 
     def _records(self) -> Records:
         signature = ""
@@ -248,7 +248,7 @@ class _Passes:
             return isinstance(statement.targets[0], ast.Name)
         calls = calls_in(statement)
         only_times = any(map(self._effects.reads_clock, calls)) and not any(map(self._effects.weight, calls))
-        return only_times or not find_uses([statement]).binds.isdisjoint(self._counters)
+        return only_times or not find_uses([statement]).binds.isdisjoint(self._inductions)
 
     def _statement(self, statement: ast.stmt, live: set[str], modes: list[ast.withitem]) -> list[ast.stmt]:
         if (write := self._effects.writes.get(statement)) and (recording := self._write(write, live)):
@@ -317,14 +317,14 @@ class _Passes:
         self._write_lines.append(without_values(write.statement))
         self._sent.append(simple.text)
         may_keep = self._effects.keeps_objects(name) or is_table(self._scope.outside[name])
-        is_followed = may_keep and (name in self._seen or self._changes_stored(name))
+        is_followed = may_keep and (name in self._read_in_kernel or self._changes_stored(name))
         values = [self._value(hole, write, is_followed=is_followed) for hole in simple.holes]
         parts = [self._text(simple.text, write.root.lineno), *values]
         recording = [_record(*parts)]
         is_assignment = any(hole.role is Role.ASSIGNED for hole in simple.holes)
         if is_assignment and write.statement not in self._last_writes:
             recording = [ast.Expr(call(WriteLog.assign, self._effects.is_into_container(write), *parts))]
-        if is_followed and (write.keys or name in self._seen):
+        if is_followed and (write.keys or name in self._read_in_kernel):
             recording += self._expose(live)
             self._changes_rows |= bool(write.keys)
         return [ast.copy_location(statement, write.statement) for statement in recording]
@@ -366,7 +366,7 @@ class _Passes:
         if self._scope.private and self._effects.keeps_objects(name):
             value = call(WriteLog.pinned, value, tuple(sorted(self._scope.private)))
         if is_followed:
-            value = call(WriteLog.kept, value, name in self._seen)
+            value = call(WriteLog.kept, value, name in self._read_in_kernel)
         if is_hidden(name):
             value = call(WriteLog.with_originals, value)
         return value
@@ -420,7 +420,7 @@ class _Passes:
         if modes:
             code = [ast.copy_location(ast.With(modes, code), first)]
         used = effects.used_by(*code)
-        self._seen |= used
+        self._read_in_kernel |= used
         self._ordered |= used & self._scope.unsendable
         if has_effect and not self._is_behind_effect:
             self._effect = first

@@ -28,7 +28,7 @@ def find_induction_variables(effects: Effects, iterable: ast.expr) -> list[Induc
     No function may assign them too. `iterable` is the expression of the `for` line, whose inputs may be functions.
     """
     scope = effects.scope
-    counters = []
+    inductions = []
     for statement in scope.statements:
         if any(jumps([statement])):
             break
@@ -49,8 +49,10 @@ def find_induction_variables(effects: Effects, iterable: ast.expr) -> list[Induc
         is_assigned = any(use.name == name and use.action is not Action.READ for use in others)
         is_assigned |= name in assigned_globals(scope.helpers(iterable, *scope.statements))
         if not is_assigned and name in effects.reached(use.name for use in others):
-            counters.append(InductionVariable(name, start, step if isinstance(operator, ast.Add) else -step))
-    return counters
+            inductions.append(
+                InductionVariable(name, start, step if isinstance(operator, ast.Add) else -step)
+            )
+    return inductions
 
 
 def _fixed_value(node: ast.expr, effects: Effects) -> object:
@@ -62,9 +64,9 @@ def _fixed_value(node: ast.expr, effects: Effects) -> object:
     return None
 
 
-def with_counters(clause: MapClause, counters: list[InductionVariable]) -> MapClause:
+def with_inductions(clause: MapClause, inductions: list[InductionVariable]) -> MapClause:
     """Return the loop whose inputs begin with the values of the counters."""
-    if not counters:
+    if not inductions:
         return clause
-    names = [counter.name for counter in counters]
+    names = [induction.name for induction in inductions]
     return MapClause(f"({', '.join(names)}, {clause.target})", (*names, *clause.names), clause.iterable)

@@ -10,7 +10,7 @@ from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.worker.write_log import NEW_WRITES_NAME, WRITES_NAME, WriteLog, text_name
 
 
-def listing(plan: LoopPlan, *, inputs: Collection[str], induction_variables: Collection[str]) -> str:
+def listing(plan: LoopPlan, *, inputs: Collection[str], inductions: Collection[str]) -> str:
     """Return the class of each variable of a plain loop, the code of the workers, and the code of the kernel.
 
     The text of an ordered line has a hash that depends on the version of Python. So a label stands for it.
@@ -18,15 +18,15 @@ def listing(plan: LoopPlan, *, inputs: Collection[str], induction_variables: Col
     rules = plan.body.loop
     assert rules is not None
     classes = {  # a variable belongs to the first class that has it
-        "induction variable": induction_variables,
+        "induction variable": inductions,
         "input": inputs,
         "private": rules.private,
         "ordered reduction": plan.reductions,
         "loop-carried dependence": plan.results,
         "ordered temporary": rules.ordered,
-        "live-out": rules.returned,
+        "live-out": rules.live_out,
         "lastprivate": plan.own,
-        "read-only": plan.read | plan.seen,
+        "read-only": plan.read | plan.read_in_kernel,
     }
     variables: dict[str, str] = {}
     for kind, names in classes.items():

@@ -32,15 +32,15 @@ class Obstacle:
     """What keeps `work`, a part of an ordered statement, in the kernel. `results` include the variables of `-o`."""
 
     def __init__(
-        self, work: ast.expr, effects: Effects, split: Fission, loop: Loop, results: Collection[str]
+        self, work: ast.expr, effects: Effects, fission: Fission, loop: Loop, results: Collection[str]
     ) -> None:
         self._work = work
         self._effects = effects
         self._scope = effects.scope
-        self._split = split
+        self._fission = fission
         self._loop = loop
         self._results = frozenset(results)
-        self._cause: Cause = first_cause(work, effects, split)
+        self._cause: Cause = first_cause(work, effects, fission)
 
     def explanation(self) -> str:
         """Return the text of a refusal, which follows "line 3"."""
@@ -83,7 +83,7 @@ class Obstacle:
         return self._filtered_inputs() or self._keys_as_inputs()
 
     def _ordered_arguments(self) -> set[str]:
-        return self._effects.used_by(self._work) & self._split.ordered
+        return self._effects.used_by(self._work) & self._fission.ordered
 
     def _only_draws(self) -> bool:
         draws = isinstance(self._work, ast.Call) and self._effects.drawing.draws(self._work)
@@ -179,7 +179,9 @@ class Obstacle:
         of_cause = set(filter(self._may_be_private, self._cause.names))
         if not of_cause:
             return ""
-        others = (self._results & self._split.seen) - find_uses(self._loop.below).names(Action.READ)
+        others = (self._results & self._fission.read_in_kernel) - find_uses(self._loop.below).names(
+            Action.READ
+        )
         for names in of_cause.union(filter(self._may_be_private, others)), of_cause:
             if has_results(self._effects, self._results - names):
                 return private_advice(sorted(names))

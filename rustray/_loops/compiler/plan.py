@@ -55,7 +55,7 @@ class LoopPlan(NamedTuple):
         The variables that the code changes or draws into. Unlike `Body.collected`, they need not exist yet.
     reductions
         The results that have only simple writes, and that no ordered line uses.
-    read, seen
+    read, read_in_kernel
         The unchanged variables of the notebook that the workers read, and those that the ordered lines read.
     own
         The variables that an iteration of a plain loop has for itself.
@@ -79,7 +79,7 @@ class LoopPlan(NamedTuple):
     results: tuple[str, ...]
     reductions: frozenset[str]
     read: frozenset[str]
-    seen: frozenset[str]
+    read_in_kernel: frozenset[str]
     own: frozenset[str]
     growing: frozenset[str]
     ordered_lines: tuple[int, ...] = ()
@@ -95,7 +95,7 @@ class InputRules(NamedTuple):
 
     read_only: Collection[str] = ()
     originals: Collection[str] = ()
-    counters: Collection[str] = ()
+    inductions: Collection[str] = ()
 
 
 def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) -> LoopPlan | None:
@@ -116,8 +116,8 @@ def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) ->
         roots = [(write.root, ast.Constant(None)) for write in writes if write.root.id in collected]
         read = effects.used_by(*replaced(effects.scope.statements, roots))
         if collected.isdisjoint(read):
-            split = divide(effects, collected, is_loop=False)
-            return _plan(effects, split, split.statements, collected, None, has_value=has_value)
+            fission = divide(effects, collected, is_loop=False)
+            return _plan(effects, fission, fission.statements, collected, None, has_value=has_value)
         # A variable that is not collected is sent, and so it may be the reader of another one.
         collected -= read
     return None
@@ -125,7 +125,7 @@ def plan_map(effects: Effects, *, excluded: Collection[str], has_value: bool) ->
 
 def _plan(
     effects: Effects,
-    split: Fission,
+    fission: Fission,
     statements: Sequence[ast.stmt],
     results: set[str],
     rules: LoopRules | None,
@@ -136,8 +136,8 @@ def _plan(
     start = ast.Assign([ast.Name(WRITES_NAME, ast.Store())], ast.Call(load(NEW_WRITES_NAME), [], []))
     tree = ast.fix_missing_locations(ast.Module([start, *statements], []))
     code = read_statements(tree.body, scope.targets)
-    records = split.records
-    form = sorted(split.written.union(rules.returned if rules else ()))
+    records = fission.records
+    form = sorted(fission.written.union(rules.live_out if rules else ()))
     form += [f"{expression} = {value}" for expression, value in scope.shapes.items()]
     if records.signature:
         form.append(records.signature)
@@ -154,19 +154,20 @@ def _plan(
             has_value=has_value,
             form=form,
             loop=rules,
-            has_ordered_output=effects.may_show_output(*split.ordered_statements),
+            has_ordered_output=effects.may_show_output(*fission.ordered_statements),
         ),
         code,
         records,
         results=tuple(sorted(results)),
-        reductions=split.written - split.seen,
+        reductions=fission.written - fission.read_in_kernel,
         read=frozenset(effects.reached([*code.reads, *scope.targets]) & {*scope.outside, *private}) - results,
-        seen=frozenset(split.seen & scope.outside.keys()) - results,
+        read_in_kernel=frozenset(fission.read_in_kernel & scope.outside.keys()) - results,
         own=assigned_variables(code.uses).union(scope.targets) - private,
-        growing=frozenset((added_to | split.seen) & split.ordered & results) - effects.drawing.figures,
-        changes_rows=split.changes_rows,
-        write_lines=split.write_lines,
-        has_database=bool(guesses.DATABASE_METHODS & scope.called_names(*split.ordered_statements)),
+        growing=frozenset((added_to | fission.read_in_kernel) & fission.ordered & results)
+        - effects.drawing.figures,
+        changes_rows=fission.changes_rows,
+        write_lines=fission.write_lines,
+        has_database=bool(guesses.DATABASE_METHODS & scope.called_names(*fission.ordered_statements)),
         lines_in_try=frozenset(_lines_in_try(tree)),
     )
 
@@ -188,61 +189,61 @@ class Planner:
         self._inputs = inputs
         scope = self._scope
         self._temporaries = scope.assigned - scope.imported - scope.private
-        carried = {use.name for use in carried_uses(scope.uses, self._temporaries)}
+        loop_carried = {use.name for use in carried_uses(scope.uses, self._temporaries)}
         used = effects.used_by(*scope.statements) - scope.private
         outputs = {name for name in used if is_output(scope.values.get(name))}
-        self._results = {*effects.changed, *carried, *outputs}
+        self._results = {*effects.changed, *loop_carried, *outputs}
 
     def plan(self) -> LoopPlan:
         """Raises OptionError."""
         scope = self._scope
         self._check_names()
         self._check_inputs()
-        split = self._split()
-        self._check_split(split)
+        fission = self._divide()
+        self._check_fission(fission)
         statements: list[ast.stmt] = [ast.Expr(load(name)) for name in sorted(scope.private)]
         statements += [
             ast.Expr(call(WriteLog.watch_input, name, load(name))) for name in self._inputs.read_only
         ]
         if guesses.ASSIGNS_BY_TEXT & scope.called_names(*scope.statements):
             statements.append(ast.Expr(call(WriteLog.watch_globals)))
-        statements += split.statements
+        statements += fission.statements
         if modes := list(filter(is_mode, self._loop.contexts)):
             statements = [ast.copy_location(ast.With(modes, statements), self._loop.statement)]
         rules = LoopRules(
-            returned=tuple(sorted(self._returned() - split.ordered)),
-            has_own_figures=self._effects.drawing.opens_figures and not split.draws,
+            live_out=tuple(sorted(self._live_out() - fission.ordered)),
+            has_own_figures=self._effects.drawing.opens_figures and not fission.draws,
             sets_seed=sets_seed(scope.statements, scope.helpers(*scope.statements)),
             has_seed_option="seed" in self._options.given,
-            ordered=tuple(sorted(split.ordered)),
-            signature=split.records.signature,
+            ordered=tuple(sorted(fission.ordered)),
+            signature=fission.records.signature,
             private=tuple(sorted(scope.private)),
             originals=tuple(self._inputs.originals),
             has_results=self._has_results(),
         )
         results = self._results.difference(scope.targets)
         lines: set[int] = set()
-        for statement in split.ordered_statements:
+        for statement in fission.ordered_statements:
             match statement:
                 case ast.Expr(ast.Call() as drawn) if self._effects.drawing.is_of_matplotlib(drawn):
                     results |= {root_of(drawn.func)} - scope.own
                 case _:
                     lines.update(range(statement.lineno, (statement.end_lineno or 0) + 1))
-        plan = _plan(self._effects, split, statements, results, rules, has_value=False)
+        plan = _plan(self._effects, fission, statements, results, rules, has_value=False)
         return plan._replace(
-            growing=plan.growing.union(self._inputs.counters),
+            growing=plan.growing.union(self._inputs.inductions),
             ordered_lines=tuple(sorted(lines)),
-            slow_advice=self._slow_advice(split),
+            slow_advice=self._slow_advice(fission),
         )
 
-    def _split(self) -> Fission:
+    def _divide(self) -> Fission:
         """Divide the body. A variable that only some paths assign may come from an earlier iteration, or not.
 
         A start value suggests that it does: above the loop, or in only one branch of an `if`. Other paths that lack it
         are rarely taken, such as an inner loop without rounds. If ordering it has a cost, it stays in the workers.
         An iteration that reads it too early then fails with NameError.
         """
-        split = divide(self._effects, self._results, is_loop=True, counters=self._inputs.counters)
+        fission = divide(self._effects, self._results, is_loop=True, inductions=self._inputs.inductions)
         unsure = (
             self._effects.reached(use.name for use in self._scope.uses.inputs) - self._scope.uses.always_binds
         )
@@ -252,15 +253,15 @@ class Planner:
             if isinstance(statement, ast.If):
                 started |= self._started_by(statement)
         for name in sorted(unsure & self._temporaries & started):
-            if name not in split.ordered:
+            if name not in fission.ordered:
                 wider = divide(
-                    self._effects, {*self._results, name}, is_loop=True, counters=self._inputs.counters
+                    self._effects, {*self._results, name}, is_loop=True, inductions=self._inputs.inductions
                 )
-                if name in self._options.wanted or self._has_cost(wider, split):
+                if name in self._options.wanted or self._has_cost(wider, fission):
                     continue
-                split = wider
+                fission = wider
             self._results.add(name)
-        return split
+        return fission
 
     def _started_by(self, statement: ast.If) -> set[str]:
         """Return the variables that only one branch assigns, and that an iteration with the other branch may use."""
@@ -274,17 +275,17 @@ class Planner:
             names |= (find_uses(branch).binds - find_uses(other).binds) & used
         return names
 
-    def _has_cost(self, wider: Fission, split: Fission) -> bool:
+    def _has_cost(self, wider: Fission, fission: Fission) -> bool:
         """Return whether further ordered lines would take a slow call from the workers, or refuse the loop."""
-        if _weight(self._effects, wider) > _weight(self._effects, split):
+        if _weight(self._effects, wider) > _weight(self._effects, fission):
             return True
         try:
-            self._check_split(wider)
+            self._check_fission(wider)
         except OptionError:
             return True
         return False
 
-    def _returned(self) -> set[str]:
+    def _live_out(self) -> set[str]:
         """Return the variables of the iterations that the cell needs after the loop."""
         scope = self._scope
         below = ReadSearch(scope.space, {})
@@ -295,9 +296,9 @@ class Planner:
         below.add_definitions()
         needed = below.names | find_uses(self._loop.below).names(Action.DELETE)
         if any(map(self._stores_function, self._effects.writes)):
-            needed |= scope.captured  # a saved row has no leftovers, but its function must work
+            needed |= scope.captured  # a saved row has no lastprivate variables, but its function must work
         changed = scope.uses.binds | {path[0] for path in edited_paths(top_level(scope.statements))}
-        return ((needed & changed & scope.own) - scope.private).union(self._inputs.counters)
+        return ((needed & changed & scope.own) - scope.private).union(self._inputs.inductions)
 
     def _stores_function(self, node: ast.AST) -> bool:
         """Return whether a write, or a part of it, keeps a function that the body has defined."""
@@ -315,15 +316,15 @@ class Planner:
     def _has_results(self) -> bool:
         return has_results(self._effects, self._results.union(self._options.wanted))
 
-    def _obstacle(self, work: ast.expr, split: Fission) -> Obstacle:
-        return Obstacle(work, self._effects, split, self._loop, self._results.union(self._options.wanted))
+    def _obstacle(self, work: ast.expr, fission: Fission) -> Obstacle:
+        return Obstacle(work, self._effects, fission, self._loop, self._results.union(self._options.wanted))
 
-    def _slow_advice(self, split: Fission) -> dict[int, str]:
+    def _slow_advice(self, fission: Fission) -> dict[int, str]:
         calls = sorted(
-            filter(self._effects.weight, calls_in(*split.ordered_statements)), key=self._effects.weight
+            filter(self._effects.weight, calls_in(*fission.ordered_statements)), key=self._effects.weight
         )
         slowest = {node.lineno: self._scope.original(node) for node in calls}
-        return {line: self._obstacle(node, split).advice() for line, node in slowest.items()}
+        return {line: self._obstacle(node, fission).advice() for line, node in slowest.items()}
 
     # -- refusals --------------------------------------------------------------------------------------
 
@@ -365,10 +366,10 @@ class Planner:
                 f"inputs. {for_changed_inputs(list(changed), has_results=self._has_results())}",
             )
 
-    def _check_split(self, split: Fission) -> None:
-        self._check_gain(split)
-        self._check_ordered(split)
-        self._check_timing(split)
+    def _check_fission(self, fission: Fission) -> None:
+        self._check_gain(fission)
+        self._check_ordered(fission)
+        self._check_timing(fission)
 
     def _work(self, statements: Sequence[ast.stmt], slowest: Weight) -> list[ast.expr]:
         """Return the calls of this weight. If all calls are quick, the work of a body is its arithmetic."""
@@ -379,31 +380,31 @@ class Planner:
         )
         return [node for node in top_level(statements) if isinstance(node, ast.BinOp) and node not in in_keys]
 
-    def _check_gain(self, split: Fission) -> None:
+    def _check_gain(self, fission: Fission) -> None:
         slowest = max([Weight.QUICK, *map(self._effects.weight, calls_in(*self._scope.statements))])
         work = self._work(self._scope.statements, slowest)
-        in_kernel = self._work(split.ordered_statements, slowest)
+        in_kernel = self._work(fission.ordered_statements, slowest)
         if not in_kernel or len(in_kernel) < len(work):
             return
         # A single `total = total + x` only collects, as `total += x` does.
-        uses_iteration = self._effects.used_by(work[0]) & (self._scope.own - split.ordered)
+        uses_iteration = self._effects.used_by(work[0]) & (self._scope.own - fission.ordered)
         if not slowest and len(work) == 1 and uses_iteration:
             return
         first = in_kernel[0]
         obstacle = self._obstacle(
-            self._scope.original(first) if isinstance(first, ast.Call) else first, split
+            self._scope.original(first) if isinstance(first, ast.Call) else first, fission
         )
         # A function of the user may only collect what a library has computed in the workers. `slow_lines` measures it.
         total = sum(map(self._effects.weight, calls_in(*self._scope.statements)))
-        workers_have_call = total > _weight(self._effects, split)
+        workers_have_call = total > _weight(self._effects, fission)
         may_only_collect = not (any(map(has_slow_name, calls_in(*in_kernel))) or obstacle.other_inputs())
         if not (workers_have_call and may_only_collect):
             raise refusal(first.lineno, obstacle.explanation())
 
-    def _check_timing(self, split: Fission) -> None:
+    def _check_timing(self, fission: Fission) -> None:
         """A worker that measures the time around an ordered call would measure nothing."""
         clocks = [node.lineno for node in calls_in(*self._scope.statements) if self._effects.is_clock(node)]
-        for node in calls_in(*split.ordered_statements):
+        for node in calls_in(*fission.ordered_statements):
             is_timed = bool(clocks) and min(clocks) < node.lineno < max(clocks)
             if is_timed and self._effects.weight(node) and not guesses.SAVES.match(called_name(node)):
                 if called_name(node) not in guesses.UNTIMED_CALLS:
@@ -414,10 +415,10 @@ class Planner:
                         "variables of its iteration.",
                     )
 
-    def _check_ordered(self, split: Fission) -> None:
+    def _check_ordered(self, fission: Fission) -> None:
         scope = self._scope
         private = Parts(parts_in(scope.values.get(name) for name in scope.private))
-        for statement in split.ordered_statements:
+        for statement in fission.ordered_statements:
             used = self._effects.used_by(statement)
             problem = ""
             if any(map(self._effects.reads_clock, calls_in(statement))):
@@ -428,9 +429,9 @@ class Planner:
                 )
             elif has_await([statement]):
                 problem = "it cannot use `await`. Assign the awaited value to a variable in a line above it."
-            elif used & split.ordered & {*self._options.wanted, VALUE_NAME}:
+            elif used & fission.ordered & {*self._options.wanted, VALUE_NAME}:
                 problem = "-o cannot collect its values. Append them to a list instead."
-            elif names := used & split.ordered & scope.private:
+            elif names := used & fission.ordered & scope.private:
                 problem = (
                     f"it cannot change `{min(names)}` in the workers. Move it above the other ordered lines."
                 )
@@ -446,6 +447,6 @@ def _needs_exception(statement: ast.stmt) -> bool:
     return not has_handler and not guesses.READS_EXCEPTION.isdisjoint(map(called_name, calls_in(statement)))
 
 
-def _weight(effects: Effects, split: Fission) -> int:
+def _weight(effects: Effects, fission: Fission) -> int:
     """Return a measure of the work that a division leaves to the kernel."""
-    return sum(map(effects.weight, calls_in(*split.ordered_statements)))
+    return sum(map(effects.weight, calls_in(*fission.ordered_statements)))

@@ -49,7 +49,7 @@ def needed_change(
         return "write the comprehension as a `for` loop"
     if inputs.may_see_writes:
         return "loop over indexes, and not over a variable that the loop writes"
-    older = {*plan.body.collected, *inputs.rules.counters, *inputs.outputs}.difference(new)
+    older = {*plan.body.collected, *inputs.rules.inductions, *inputs.outputs}.difference(new)
     older.update(set(plan.body.written_names).intersection(read_before))
     if older:
         return (

@@ -133,9 +133,9 @@ def _note_partly_written(replay: Replay, space: dict[str, Any]) -> None:
     """Let resume demand new variables. That would not help a file or a database, which `Written` covers."""
     if replay.plan is None:
         return
-    counters = replay.inputs.rules.counters if replay.inputs else ()
+    inductions = replay.inputs.rules.inductions if replay.inputs else ()
     names = []
-    for name in replay.growing.intersection([*replay.plan.body.collected, *counters]) - replay.assigned:
+    for name in replay.growing.intersection([*replay.plan.body.collected, *inductions]) - replay.assigned:
         value = space.get(name)
         is_database = replay.plan.has_database and not guesses.DATABASE_METHODS.isdisjoint(dir(type(value)))
         if is_result(value) and not is_database and file_of(value) is None:

@@ -101,7 +101,7 @@ class LiveIterable:
 
 
 class LoopInputs:
-    """The inputs of the `for` line `loop`. `clause` has the `counters`, and then its variables. Raises OptionError.
+    """The inputs of the `for` line `loop`. `clause` has the `inductions`, and then its variables. Raises OptionError.
 
     The results must get the notebook's own objects for the `kept` variables, also if the inputs are lazy.
 
@@ -127,7 +127,7 @@ class LoopInputs:
         clause: MapClause,
         file: str,
         effects: Effects,
-        counters: list[InductionVariable],
+        inductions: list[InductionVariable],
         *,
         kept: Collection[str] = (),
     ) -> None:
@@ -135,7 +135,7 @@ class LoopInputs:
         self._loop = loop
         self._names = clause.names
         self._in_results = kept
-        self._has_counters = bool(counters)
+        self._has_inductions = bool(inductions)
         self._assignment = compile(f"{clause.target} = __input__", file, "exec")
         self._space = scope.space
         self._file = file
@@ -151,8 +151,8 @@ class LoopInputs:
         self._kept: list[dict[str, object]] = []
         self.live: list[LiveIterable] = []
         iterable, self._length = self._evaluate(loop.iter, loop.target)
-        if counters:
-            numbers = [itertools.count(counter.start, counter.step) for counter in counters]
+        if inductions:
+            numbers = [itertools.count(induction.start, induction.step) for induction in inductions]
             iterable = zip(*numbers, iterable, strict=False)
         self._values: Iterable[object]
         self._are_fixed = self._is_stored and self._has_fixed_part
@@ -176,7 +176,7 @@ class LoopInputs:
         self._written = {}  # the traceback of a failed loop keeps this object
         first = self.bound(self.head[0]) if self.head else {}
         self.outputs = {name for name, value in first.items() if is_output(value)}
-        self.rules = self._rules(first, effects, [counter.name for counter in counters])
+        self.rules = self._rules(first, effects, [induction.name for induction in inductions])
 
     def _counted(self, iterator: Iterator[object]) -> Iterator[object]:
         """Find the length of fixed inputs. If they are too many to wait for their hashes, they are not fixed."""
@@ -198,11 +198,11 @@ class LoopInputs:
                     f"Collect the results in another variable, or loop over a copy, such as copy.deepcopy({name}).",
                 )
 
-    def _rules(self, first: dict[str, object], effects: Effects, counters: list[str]) -> InputRules:
+    def _rules(self, first: dict[str, object], effects: Effects, inductions: list[str]) -> InputRules:
         # Numbers cannot change, and the comparison would slow down tiny iterations.
         if type(self._values) is range:
             return InputRules()
-        exempt = {*self._copies, *self.outputs, *effects.scope.private, *counters}
+        exempt = {*self._copies, *self.outputs, *effects.scope.private, *inductions}
         read_only = [name for name in first if name not in exempt]
         # Lazy inputs may not fit into memory together. But a dict would keep its keys anyway.
         in_keys = {name.id for name in names_in(*key_expressions(*effects.scope.statements))}
@@ -215,7 +215,7 @@ class LoopInputs:
                 or (name in self._from_containers and (self._is_stored or not is_immutable(first[name])))
             ):
                 originals.append(name)
-        return InputRules(read_only, originals, counters)
+        return InputRules(read_only, originals, inductions)
 
     @property
     def stored(self) -> Iterable[object]:
@@ -373,8 +373,8 @@ class LoopInputs:
         """Return the variables of the `for` line for an input. An iterator in it stays unread, and is `UNKNOWN`."""
         variables = dict.fromkeys(self._names, UNKNOWN)
         is_unpacked = not isinstance(self._loop.target, ast.Name)
-        without_counters = value[-1] if self._has_counters else value
-        if not (is_unpacked and isinstance(without_counters, Iterator)):
+        without_inductions = value[-1] if self._has_inductions else value
+        if not (is_unpacked and isinstance(without_inductions, Iterator)):
             with contextlib.suppress(TypeError, ValueError):  # its iteration fails with this error
                 exec(self._assignment, {"__input__": value}, variables)
         return variables

@@ -1,4 +1,4 @@
-"""Gives later cells the *leftovers* of a loop: the variables of its last iteration.
+"""Gives later cells the *lastprivate* variables of a loop: those of its last iteration.
 
 First all these names leave the notebook, because their values are outdated. Then the values arrive that the last
 iteration has sent. For a background loop, the second step happens in `%rustray get`.
@@ -37,7 +37,7 @@ def _unwritten(plan: LoopPlan, kept: Collection[str]) -> set[str]:
     return own.difference(kept, plan.body.written_names)
 
 
-def leftover_names(plan: LoopPlan, *, kept: Collection[str]) -> frozenset[str]:
+def lastprivate_names(plan: LoopPlan, *, kept: Collection[str]) -> frozenset[str]:
     """Return the variables that the last iteration sends. The kernel has the unchanged inputs itself."""
     changed = _unwritten(plan, kept) & (plan.code.binds | plan.code.targets.edited)
     imported = {entry.name for entry in plan.code.targets.imports}  # the functions in the results need them
@@ -49,7 +49,7 @@ def leave_variables(
 ) -> None:
     """Give the variables of the `for` line the last input, and remove the other variables of the run `name`."""
     unwritten = _unwritten(plan, kept)
-    unchanged = unwritten - leftover_names(plan, kept=kept)
+    unchanged = unwritten - lastprivate_names(plan, kept=kept)
     last_input = {
         variable: value
         for variable, value in inputs.bound(inputs.last).items()
@@ -99,9 +99,9 @@ def _remove(space: dict[str, Any], name: str, variables: Iterable[str], reason: 
     waiting_table(space).add(LoopVariables(name, summary))
 
 
-def receive_leftovers(space: dict[str, Any], run: str, leftovers: LastPrivate | None) -> None:
-    """Assign the leftovers of a run that has written its results, unless their names have got newer values."""
-    if leftovers is None:
+def receive_lastprivate(space: dict[str, Any], run: str, lastprivate: LastPrivate | None) -> None:
+    """Assign the variables of a run that has written its results, unless their names have got newer values."""
+    if lastprivate is None:
         return
     table = waiting_table(space)
     of_others = {
@@ -109,17 +109,19 @@ def receive_leftovers(space: dict[str, Any], run: str, leftovers: LastPrivate | 
         for name, group in table.groups().items()
         if type(group) is not LoopVariables or group.cell != run
     }
-    skipped = space.keys() | of_others | leftovers.outdated()
-    values = dict(leftovers.of_row)
-    for bundle in leftovers.bundles:
+    skipped = space.keys() | of_others | lastprivate.outdated()
+    values = dict(lastprivate.of_row)
+    for bundle in lastprivate.bundles:
         if not skipped.issuperset(bundle.names):
             with contextlib.suppress(Exception):  # the names stay removed, and their use raises NameError
                 values |= load_bundle(bundle, space, originals=None, sources={})
     values = {name: value for name, value in values.items() if name not in skipped}
     space.update(values)
     table.forget(values)
-    if leftovers.stored is None:
+    if lastprivate.stored is None:
         return
-    for summary in leftovers.waiting:
+    for summary in lastprivate.waiting:
         names = tuple(name for name in summary.names if name not in skipped)
-        table.add(LoopVariables(run, summary._replace(names=names), leftovers.stored, len(leftovers.waiting)))
+        table.add(
+            LoopVariables(run, summary._replace(names=names), lastprivate.stored, len(lastprivate.waiting))
+        )

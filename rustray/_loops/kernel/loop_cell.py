@@ -29,7 +29,7 @@ from rustray._cells.worker_cell import VALUE_NAME
 from rustray._loops.compiler.choice import choose_loop
 from rustray._loops.compiler.comprehensions import collecting
 from rustray._loops.compiler.effects import Effects
-from rustray._loops.compiler.induction import find_induction_variables, with_counters
+from rustray._loops.compiler.induction import find_induction_variables, with_inductions
 from rustray._loops.compiler.locate import Loop, find_candidates
 from rustray._loops.compiler.notes import note_differences
 from rustray._loops.compiler.pauses import note_late_pauses
@@ -39,9 +39,9 @@ from rustray._loops.compiler.syntax import key_expressions, names_in, write_of
 from rustray._loops.kernel.early_writes import needed_change
 from rustray._loops.kernel.inputs import LoopInputs
 from rustray._loops.kernel.lastprivate import (
+    lastprivate_names,
     leave_variables,
-    leftover_names,
-    receive_leftovers,
+    receive_lastprivate,
     remove_after_failure,
     remove_after_refusal,
 )
@@ -150,11 +150,11 @@ class LoopCell:
         return value
 
     def _repeat(self, loop: Loop, element: RepeatedElement) -> None:
-        counters = find_induction_variables(
+        inductions = find_induction_variables(
             self._effects(loop, loop.statement.body, loop.clause), loop.statement.iter
         )
-        clause = with_counters(loop.clause, counters)
-        rules = InputRules(counters=[counter.name for counter in counters])
+        clause = with_inductions(loop.clause, inductions)
+        rules = InputRules(inductions=[induction.name for induction in inductions])
         plan = Planner(self._effects(loop, loop.statement.body, clause), loop, self.options, rules).plan()
         record = self._record(plan, clause, from_value=(), head=[element.input])
         self.run_map(
@@ -200,9 +200,9 @@ class LoopCell:
         space = self.shell.user_ns
         plan = elements.replay.plan
         wanted = self.options.wanted
-        elements.input.leftovers = leftover_names(plan, kept=wanted)
+        elements.input.lastprivate = lastprivate_names(plan, kept=wanted)
         try:
-            leftovers = self.run_map(elements)
+            lastprivate = self.run_map(elements)
         except (OptionError, ResumeError) as error:
             if removal := remove_after_refusal(space, self.name, elements.replay):
                 error.args = (f"{error}\n{removal}",)
@@ -212,7 +212,7 @@ class LoopCell:
             raise
         waiting_table(space).forget(wanted)
         leave_variables(space, self.name, plan, elements.replay.inputs, kept=wanted)
-        receive_leftovers(space, self.name, leftovers)
+        receive_lastprivate(space, self.name, lastprivate)
 
     def _read_before(self, loop: Loop) -> set[str]:
         """Return the variables that the next attempt of this cell needs in order to reach its first iteration."""
@@ -228,21 +228,22 @@ class LoopCell:
         effects = self._effects(loop, statements, loop.clause)
         if _fetch(self.shell, {*effects.changed, *effects.scope.private.difference(loop.clause.names)}):
             effects = self._effects(loop, statements, loop.clause)
-        counters = find_induction_variables(effects, loop.statement.iter)
-        clause = with_counters(loop.clause, counters)
+        inductions = find_induction_variables(effects, loop.statement.iter)
+        clause = with_inductions(loop.clause, inductions)
         kept = loop.comprehension.kept_inputs if loop.comprehension else ()
-        inputs = LoopInputs(loop.statement, clause, self.local_file, effects, counters, kept=kept)
+        inputs = LoopInputs(loop.statement, clause, self.local_file, effects, inductions, kept=kept)
         if not inputs.head:
             return None
         effects = self._effects(loop, statements, clause, list(map(inputs.bound, inputs.head)))
         plan = Planner(effects, loop, self.options, inputs.rules).plan()
-        _fetch(self.shell, plan.seen.union(plan.results))
+        _fetch(self.shell, plan.read_in_kernel.union(plan.results))
         space = self.shell.user_ns
         read = {name: space[name] for name in plan.read if name in space}
         note_differences(plan.body.tree, read, self.options.private)
         note_late_pauses(plan.records.code.values(), effects.scope)
         outside = {
-            name: space[name] for name in (plan.read | plan.seen) & space.keys() - effects.scope.private
+            name: space[name]
+            for name in (plan.read | plan.read_in_kernel) & space.keys() - effects.scope.private
         }
         if not (plan.records.code or loop.comprehension):  # a failed run must not keep other variables alive
             has_keys = any(key_expressions(*effects.writes))

@@ -1,4 +1,4 @@
-"""In a worker: packs the *leftovers* of a plain loop, which are the variables of its last iteration.
+"""In a worker: packs the *lastprivate* variables of a plain loop, which are those of its last iteration.
 
 They travel beside the row of this iteration. Among its writes they would be saved, and they would fail the iteration
 if they could not be pickled or loaded. Most users never read them, so no problem with them may harm the loop.
@@ -76,34 +76,34 @@ class LastIteration:
         self._writer = Writer(space)
 
     def pack(self) -> tuple[LastPrivate, list[Bundle]]:
-        """Return the leftovers, and the bundles that wait. A value that cannot be pickled is left out."""
+        """Return the variables, and the bundles that wait. A value that cannot be pickled is left out."""
         try:
             return self._pack()
         except Exception:  # for example, a thread still changes a value. The notebook then removes the names
             return LastPrivate(), []
 
     def _pack(self) -> tuple[LastPrivate, list[Bundle]]:
-        leftovers = LastPrivate()
+        lastprivate = LastPrivate()
         waiting: list[Bundle] = []
         in_row = parts_of({_ROW: self._row})
         data_of_row = Parts(parts_in(self._row))
         parts = {}
         for name, value in self._variables.items():
             if id(value) in in_row and (place := place_of(in_row[id(value)])):
-                leftovers.in_row[name] = place
+                lastprivate.in_row[name] = place
                 continue
             parts[name] = set(parts_of({name: value}))
             if outermost([value], data_of_row.__contains__):
-                leftovers.detached.add(name)
+                lastprivate.detached.add(name)
         for bundle in [bundle for names in connected(parts) for bundle in self._bundles(names)]:
             if _returns(bundle):
-                leftovers.bundles.append(bundle)
+                lastprivate.bundles.append(bundle)
             else:
-                leftovers.waiting.append(_summary(bundle).with_bundle(bundle, len(waiting)))
+                lastprivate.waiting.append(_summary(bundle).with_bundle(bundle, len(waiting)))
                 waiting.append(bundle)
         for cls in self._writer.classes:
             classes.hand_over(cls)
-        return leftovers, waiting
+        return lastprivate, waiting
 
     def _bundles(self, names: list[str]) -> list[Bundle]:
         """Return one bundle with those of the connected variables that can be pickled, or no bundle."""

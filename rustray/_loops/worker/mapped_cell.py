@@ -59,14 +59,14 @@ class MappedCell(CheckedCall):
         self._wanted_count = len(cell.wanted)
         self._body = cell.body
         self._series = Series.of_results()
-        self._check: Guards | None = None
-        self._returned: tuple[str, ...] = ()
+        self._guards: Guards | None = None
+        self._live_out: tuple[str, ...] = ()
         if cell.body is not None:
             self._space |= cell.body.variables()
             if cell.body.loop is not None:
-                self._returned = cell.body.loop.returned
-                self.check = self._check = Guards(self._space, cell.own, cell.body.loop)
-        self._leftovers = cell.leftovers
+                self._live_out = cell.body.loop.live_out
+                self.check = self._guards = Guards(self._space, cell.own, cell.body.loop)
+        self._lastprivate = cell.lastprivate
         self._private_names = private
         self._series.shared = SharedGlobals((self._space,))
         self.receiver = Receiver(self._space, kept=self._own.union(self._space))
@@ -83,11 +83,11 @@ class MappedCell(CheckedCall):
         self._begin(space, element)
         try:
             execute(self._code, space)
-            if self._check is None:
+            if self._guards is None:
                 return self._result(space, is_last)
             began = perf_counter()
             row = self._result(space, is_last)
-            self._check.recording_s += perf_counter() - began
+            self._guards.recording_s += perf_counter() - began
             return row
         except Exception as error:
             self._explain(error, space)
@@ -97,8 +97,8 @@ class MappedCell(CheckedCall):
 
     def _begin(self, space: dict[str, Any], element: object) -> None:
         space[ELEMENTS_NAME] = (element,)
-        if self._check is not None:
-            self._check.begin_element()
+        if self._guards is not None:
+            self._guards.begin_element()
 
     def _result(self, space: dict[str, Any], is_last: bool) -> object:
         is_finished = FINISHED_NAME in space
@@ -110,29 +110,29 @@ class MappedCell(CheckedCall):
             row += self._wanted.values(space, value) if is_finished else [None] * self._wanted_count
         if self._body is not None:
             writes: WriteLog = space[WRITES_NAME]
-            writes.finish(self._returned, space, self._outside, space[ELEMENTS_NAME])
-            if self._check is not None:
-                self._check.end_element(writes)
+            writes.finish(self._live_out, space, self._outside, space[ELEMENTS_NAME])
+            if self._guards is not None:
+                self._guards.end_element(writes)
             row.append(is_finished)
             row += writes
         show_figures(value)
         try:
             encoded = encode(tuple(row), _RESULT, self._series.dumps)
         except SerializationError:
-            if self._check is not None and self._check.refuses_unsendable(space[WRITES_NAME]):
+            if self._guards is not None and self._guards.refuses_unsendable(space[WRITES_NAME]):
                 return ()  # the job drops the values of a refused batch
             raise
         if self._series.has_shared and self._needs_own_variables(row):
             encoded = encode(tuple(row), _RESULT)
         if is_last:
-            self.pack_leftovers = LastIteration(space, self._left_variables(space), row).pack
+            self.pack_lastprivate = LastIteration(space, self._left_variables(space), row).pack
         return encoded
 
     def _left_variables(self, space: dict[str, Any]) -> dict[str, object]:
         """Return the variables that the last iteration sends. An object of `--private` stays under any name."""
         objects = [*self._private_objects.values(), *map(space.get, self._private_names)]
         private = {id(value) for value in objects if type(value) not in ATOMS}
-        names = sorted(self._leftovers & space.keys())
+        names = sorted(self._lastprivate & space.keys())
         return {name: space[name] for name in names if id(space[name]) not in private}
 
     def _needs_own_variables(self, row: list[object]) -> bool:
@@ -142,7 +142,7 @@ class MappedCell(CheckedCall):
         """
         self._series.has_shared = False
         assert self._series.shared is not None
-        is_plain_loop = self._check is not None
+        is_plain_loop = self._guards is not None
         return not is_plain_loop and may_read(row, self._series.shared, self._assigned)
 
     @functools.cached_property
@@ -153,7 +153,7 @@ class MappedCell(CheckedCall):
 
     def _explain(self, error: Exception, space: dict[str, object]) -> None:
         if type(error) is NameError and error.name in self._own:
-            explanation = CARRIED if self._check is None else EARLIER_ITERATION
+            explanation = CARRIED if self._guards is None else EARLIER_ITERATION
             error.args = (f"{error}. {explanation.format(error.name)}",)
         explain_missing_setup(error)
         vars(error)[ENDED_GLOBALS] = space, space.copy()

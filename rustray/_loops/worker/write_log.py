@@ -72,7 +72,7 @@ class LoopRules(NamedTuple):
 
     Attributes
     ----------
-    returned
+    live_out
         The variables of an iteration that the lines below the loop read.
     has_own_figures
         Whether an iteration may leave a figure open in the worker.
@@ -92,7 +92,7 @@ class LoopRules(NamedTuple):
         Whether the code shows any result of the loop. Otherwise a change is its purpose, and `--private` is no help.
     """
 
-    returned: tuple[str, ...]
+    live_out: tuple[str, ...]
     has_own_figures: bool
     sets_seed: bool
     has_seed_option: bool
@@ -137,7 +137,7 @@ class Body:
     def written_names(self) -> list[str]:
         if self.loop is None:
             return sorted(self.collected)
-        return sorted({*self.collected, *self.loop.returned, *self.loop.ordered})
+        return sorted({*self.collected, *self.loop.live_out, *self.loop.ordered})
 
     def variables(self) -> dict[str, object]:
         """Return the global variables that the statements need."""
@@ -181,7 +181,7 @@ class WriteLog(list[object]):
     refusal = ""
 
     @functools.cached_property
-    def handover(self) -> EscapedObjects:
+    def escaped(self) -> EscapedObjects:
         """Most iterations hand over only numbers and strings, and never need this."""
         return EscapedObjects()
 
@@ -265,38 +265,38 @@ class WriteLog(list[object]):
         if type(value) in scalars:
             return value
         value = self.used(value)
-        self.handover.add_keys(value, sys._getframe(1).f_lineno)
+        self.escaped.add_keys(value, sys._getframe(1).f_lineno)
         return value
 
     def keys(self, value: object) -> object:
         """Note a written value that may become a key, or that may have keys."""
         if type(value) not in scalars and not is_scalar(value):
-            self.handover.add_keys(_recorded(value), sys._getframe(1).f_lineno)
+            self.escaped.add_keys(_recorded(value), sys._getframe(1).f_lineno)
         return value
 
     def kept(self, value: object, is_read: bool) -> object:
         """Note a value that a write stores, and that later records may change. Ordered lines may also read it."""
         if type(value) not in scalars:
-            self.handover.add(_recorded(value), is_read=is_read)
+            self.escaped.add(_recorded(value), is_read=is_read)
         return value
 
     def with_originals(self, items: Any) -> object:
         """Note the list or dict of a comprehension. The kernel puts its own inputs and variables into it."""
         parts = [*items, *items.values()] if type(items) is dict else items
         if not scalars.issuperset(map(type, parts)):
-            self.handover.add_items(items)
+            self.escaped.add_items(items)
         return items
 
     def pinned(self, value: object, private: Sequence[str]) -> object:
         """Note a value that a write stores, and that may contain parts of the `private` objects."""
         if type(value) not in scalars:
             frame = sys._getframe(1)
-            self.handover.pin(_recorded(value), map(frame.f_globals.get, private), frame.f_lineno)
+            self.escaped.pin(_recorded(value), map(frame.f_globals.get, private), frame.f_lineno)
         return value
 
     def expose(self, live: Sequence[str]) -> None:
         """The last record may change a `kept` value, and the iteration may still read the `live` variables."""
-        self.handover.expose(map(sys._getframe(1).f_globals.get, live))
+        self.escaped.expose(map(sys._getframe(1).f_globals.get, live))
 
     def ordered(self, text: str, variables: Sequence[str], keys: Sequence[str], *parts: object) -> None:
         """Record an ordered line, with the `variables` and the `parts` that it needs. It uses some as `keys`."""
@@ -305,8 +305,8 @@ class WriteLog(list[object]):
         for number, part in enumerate(parts):
             values[part_name(number)] = iter(list(part)) if type(part) is GeneratorType else part
         for name in keys:
-            self.handover.add_keys(values.get(name), frame.f_lineno)
-        self.handover.add_line(values.values(), frame.f_lineno)
+            self.escaped.add_keys(values.get(name), frame.f_lineno)
+        self.escaped.add_line(values.values(), frame.f_lineno)
         self += (text, values)
         self._of_ordered_lines.append((frame.f_lineno, values))
         self._mark_output()
@@ -328,9 +328,9 @@ class WriteLog(list[object]):
     def input(self, value: object, is_key: bool) -> object:
         """Note the value of a variable of the `for` line that ordered lines assign again."""
         line = sys._getframe(1).f_lineno
-        self.handover.add_line([value], line)
+        self.escaped.add_line([value], line)
         if is_key:
-            self.handover.add_keys(value, line)
+            self.escaped.add_keys(value, line)
         return value
 
     def note_folder(self) -> None:
@@ -350,21 +350,21 @@ class WriteLog(list[object]):
             self.swallowed = [*self.swallowed, error.name]
 
     def finish(
-        self, returned: Sequence[str], space: dict[str, object], outside: Outside, element: object
+        self, live_out: Sequence[str], space: dict[str, object], outside: Outside, element: object
     ) -> None:
         """Complete the records at the end of the element. `element` is its input."""
         later_uses = self._later_files.finish() if self._later_files else None
         if self._has_snapshots:
             self[:] = [part.finish() if type(part) is Snapshot else part for part in self]
-        for name in returned:
+        for name in live_out:
             if name in space:
                 self += (f"{name} = _0", space[name])
-        if "handover" in vars(self):
+        if "escaped" in vars(self):
             inputs = {name: state.value for name, state in self.inputs}
-            second_names = self.handover.finish(self, outside, inputs, element)
-            self.refusal = self.handover.refusal
-            if any(second_names):
-                self[:0] = _BEGIN, *second_names
+            aliases = self.escaped.finish(self, outside, inputs, element)
+            self.refusal = self.escaped.refusal
+            if any(aliases):
+                self[:0] = _BEGIN, *aliases
         if later_uses:  # first, because the wrong content of a file may let an ordered line fail
             self[:0] = _LATER_USES, later_uses
 

@@ -52,7 +52,7 @@ class FreedPiece(NamedTuple):
 def freed(piece: Piece, places: Sequence[ValueOnDisk]) -> Piece | FreedPiece:
     """Return what the job must keep of a piece that is saved at these places."""
     outcome = decode(piece.outcome)
-    if outcome.leftovers is not None:  # the variables of the last iteration are never saved
+    if outcome.lastprivate is not None:  # the variables of the last iteration are never saved
         return piece
     rest = dataclasses.replace(outcome, values=[_NO_WRITES] * len(outcome.values), reads=None, usage=None)
     return FreedPiece(piece._replace(outcome=rest), places)

@@ -268,7 +268,7 @@ class BatchTasks:
     def stored(self, delivery: events.DeliverElements) -> Piece:
         """Return the piece of a delivery. Its values move to the object store if a background map has many results."""
         piece = delivery.piece
-        if delivery.outcome.leftovers is not None:
+        if delivery.outcome.lastprivate is not None:
             piece = piece._replace(waiting=self._waiting)
         size = delivery.outcome.size
         self._result_bytes += size
@@ -431,7 +431,7 @@ class BatchTasks:
             return self._lost(batch, outcome, sent.task)
         if sent.task is not None:
             self._report_errors(sent.task, batch, outcome)
-        if error is None and outcome.leftovers is not None and outcome.leftovers.waiting:
+        if error is None and outcome.lastprivate is not None and outcome.lastprivate.waiting:
             self._waiting = sent.refs[1]
         answer = events.BatchAnswered(batch, outcome, error, is_cancelled)
         if error is not None and not is_cancelled:

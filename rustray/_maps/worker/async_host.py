@@ -103,7 +103,7 @@ class AsyncHost:
         if error is not None:
             raise PartialFailure(error, {0: outcome})
         if elements.ends_loop:
-            return self._loaded.copy.with_leftovers(outcome, task)
+            return self._loaded.copy.with_lastprivate(outcome, task)
         return outcome, None
 
     async def join_threads(self, number: int) -> None:

@@ -253,7 +253,7 @@ class BatchRunner:
         if error is not None:
             raise PartialFailure(error, results)
         if elements.ends_loop:
-            return copy.with_leftovers(run.outcome, task)
+            return copy.with_lastprivate(run.outcome, task)
         return tuple(results.values())
 
     def _wait_for_process(self) -> str:

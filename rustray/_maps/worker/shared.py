@@ -148,14 +148,14 @@ class SharedCopy:
             outcome.recording_s = self.check.recording_s
             self.check.recording_s = 0.0
 
-    def with_leftovers(self, outcome: Outcome, task: Running) -> Iterable[object]:
+    def with_lastprivate(self, outcome: Outcome, task: Running) -> Iterable[object]:
         """Return the results of a successful batch that may have run the last iteration of a plain loop."""
         assert isinstance(self.call, CheckedCall)
-        pack = self.call.pack_leftovers
-        self.call.pack_leftovers = None
+        pack = self.call.pack_lastprivate
+        self.call.pack_lastprivate = None
         if pack is None:
             return outcome, None
-        outcome.leftovers, waiting = pack()
+        outcome.lastprivate, waiting = pack()
         if not waiting:
             return outcome, None
         task.notify(CodeEnded(""))  # the loss of these values must not repeat the iterations

@@ -28,7 +28,7 @@ class ListingNotebook(LocalNotebook):
         replay = elements.replay
         assert replay and replay.plan and replay.inputs
         self.listing = listing(
-            replay.plan, inputs=elements.clauses[0].names, induction_variables=replay.inputs.rules.counters
+            replay.plan, inputs=elements.clauses[0].names, inductions=replay.inputs.rules.inductions
         )
         return super()._run_map(elements)
 
