@@ -54,7 +54,7 @@ class RunState(Protocol):
 
 
 class LoopSeeds(Protocol):
-    """Decides about the global generators of a plain loop. `loops/seeds.py` has the rules."""
+    """Decides about the global generators of a plain loop. `_loops/kernel/seeds.py` has the rules."""
 
     seeds: dict[str, int]
     """The seed for the streams of each generator, by the name of its module."""

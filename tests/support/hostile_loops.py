@@ -1,4 +1,4 @@
-"""Random loops with second names, views, carried values and changed inputs. They may be refused, but never differ.
+"""Random loops with aliases, views, loop-carried values and changed inputs. They may be refused, but never differ.
 
 `python -m tests.support.hostile_loops FIRST LAST [--tables | --libraries]` tries these seeds, and prints the share that
 runs. Every third seed is a loop of `changing_values`. With `--libraries` all are, and they need PyTorch and xarray.

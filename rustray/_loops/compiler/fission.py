@@ -1,8 +1,9 @@
 """Divides the body of a loop between the workers and the kernel: *loop fission*, by a binding-time analysis.
 
-1. A variable is *ordered* if only the kernel knows its value. The planner names the first ones.
+1. A variable is *ordered* if only the kernel knows its value. The planner names the first ones: the results, and
+   the variables with a loop-carried dependence.
 2. A statement that uses an ordered variable is ordered, and so is all that it assigns or changes. A simple write into
-   such a variable is only recorded. The passes repeat until nothing is added.
+   such a variable is only recorded (an *ordered reduction*). The passes repeat until nothing is added.
 3. The worker keeps each `if`, `for` and `try` whose first line is not ordered. So inner loops stay in the workers.
 4. Nothing overtakes an effect. After an ordered line that may have one, the rest of the iteration is ordered.
 5. If the kernel decides about a `break` or `continue`, it also runs the code that this may skip.
@@ -112,7 +113,7 @@ class Fission:
 def divide(
     effects: Effects, ordered: Iterable[str], *, is_loop: bool, inductions: Collection[str] = ()
 ) -> Fission:
-    """Divide a body, given its first `ordered` variables. The workers advance the `inductions`."""
+    """Divide a body, given its first `ordered` variables. The workers advance the induction variables."""
     passes = _Passes(effects, ordered, is_loop=is_loop, inductions=inductions)
     while True:
         before = passes.progress()
@@ -196,7 +197,8 @@ class _Passes:
 
     def _of_worker(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the worker's own variables among these names, and among those of their functions."""
-        return tuple(sorted((self._effects.reached(names) & self._scope.own) - self._ordered))
+        of_worker = self._scope.own - self._ordered
+        return tuple(sorted(self._effects.reached(names) & of_worker))
 
     def _inputs(self) -> list[ast.stmt]:
         """Return the records that give the kernel the ordered variables of the `for` line."""
@@ -282,14 +284,14 @@ class _Passes:
             self._whole.add(statement)
         if isinstance(result, ast.Try | ast.TryStar):
             is_quick = not any(map(self._effects.weight, calls_in(statement)))
-            if (is_quick and len(self._code) > count) or self._guards_only_writes(statement):
+            if (is_quick and len(self._code) > count) or self._tries_only_writes(statement):
                 self._whole.add(statement)
             for handler in result.handlers:
                 # A variable of an earlier iteration raises NameError, which `except Exception` must not hide.
                 handler.body.insert(0, ast.Expr(call(WriteLog.note_handled)))
         return result
 
-    def _guards_only_writes(self, statement: ast.stmt) -> bool:
+    def _tries_only_writes(self, statement: ast.stmt) -> bool:
         """Return whether the body of a `try` computes nothing in the worker. Its handlers are for the kernel then."""
         body = blocks_of(statement)[0]
         for line in body:

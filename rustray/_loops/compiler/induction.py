@@ -1,7 +1,7 @@
-"""Finds counters such as `fold += 1`. Their values are known before the run, so they become parts of the inputs.
+"""Finds *induction variables*, as in `fold += 1`. Their values are known before the run, so they join the inputs.
 
-As an ordered variable, a counter would take each line that reads it to the kernel, such as `fit(seed=fold)`. As a part
-of the input, it also counts for the cache and for resume.
+That removes a loop-carried dependence, which would take each line that reads the variable to the kernel, such as
+`fit(seed=fold)`. As a part of the input, the value also counts for the cache and for resume.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def _fixed_value(node: ast.expr, effects: Effects) -> object:
 
 
 def with_inductions(clause: MapClause, inductions: list[InductionVariable]) -> MapClause:
-    """Return the loop whose inputs begin with the values of the counters."""
+    """Return the loop whose inputs begin with the values of the induction variables."""
     if not inductions:
         return clause
     names = [induction.name for induction in inductions]

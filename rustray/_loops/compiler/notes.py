@@ -106,7 +106,7 @@ def sets_seed(statements: Iterable[ast.stmt], helpers: Collection[FunctionType])
     for helper in helpers:
         if any(guesses.SEED in name for name in code_names(helper.__code__)):
             inner = _calls_of(helper)
-            if inner is None:  # the check of ordered lines must not miss a seed
+            if inner is None:  # the guard of ordered lines must not miss a seed
                 return True
             calls += inner
     own = {helper.__name__ for helper in helpers}

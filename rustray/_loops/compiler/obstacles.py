@@ -179,9 +179,9 @@ class Obstacle:
         of_cause = set(filter(self._may_be_private, self._cause.names))
         if not of_cause:
             return ""
-        others = (self._results & self._fission.read_in_kernel) - find_uses(self._loop.below).names(
-            Action.READ
-        )
+        read_below = find_uses(self._loop.below).names(Action.READ)
+        loop_carried = self._results & self._fission.read_in_kernel
+        others = loop_carried - read_below
         for names in of_cause.union(filter(self._may_be_private, others)), of_cause:
             if has_results(self._effects, self._results - names):
                 return private_advice(sorted(names))

@@ -21,15 +21,17 @@ LATE_PAUSE = (
 def _is_sleep(call: ast.Call, scope: BodyScope) -> bool:
     if (function := scope.function(call)) is not None:
         return function is time.sleep
+    if not scope.imported:
+        return False
     # If only the body imports the function, the notebook does not have its object.
     names = set()
-    for node in ast.walk(ast.Module(scope.statements, [])) if scope.imported else ():
+    for node in ast.walk(ast.Module(scope.statements, [])):
         match node:
             case ast.Import(aliases):
                 names |= {f"{alias.asname or 'time'}.sleep" for alias in aliases if alias.name == "time"}
             case ast.ImportFrom("time", aliases):
                 names |= {alias.asname or "sleep" for alias in aliases if alias.name == "sleep"}
-    return bool(names) and ast.unparse(call.func) in names
+    return ast.unparse(call.func) in names
 
 
 def is_pause(statement: ast.stmt, effects: Effects) -> bool:

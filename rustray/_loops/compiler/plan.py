@@ -54,7 +54,7 @@ class LoopPlan(NamedTuple):
     results
         The variables that the code changes or draws into. Unlike `Body.collected`, they need not exist yet.
     reductions
-        The results that have only simple writes, and that no ordered line uses.
+        The *ordered reductions*: results that have only simple writes, and that no ordered line uses.
     read, read_in_kernel
         The unchanged variables of the notebook that the workers read, and those that the ordered lines read.
     own
@@ -65,6 +65,8 @@ class LoopPlan(NamedTuple):
         The numbers of the lines that the card names.
     changes_rows
         Whether the replay may change the values of the iterations, so that it cannot begin again with them.
+        For a body with ordered lines, it also means that these do more than collect: they may have an effect, take
+        an item out, or change a stored object. Such a loop gets no early writes.
     write_lines, has_database
         The simple writes without their values, and whether ordered lines use a database. Resume needs both.
     lines_in_try
@@ -91,7 +93,17 @@ class LoopPlan(NamedTuple):
 
 
 class InputRules(NamedTuple):
-    """The variables of the `for` line that the body must not change, those with `LoopRules.originals`, and counters."""
+    """Classes of the variables in an input.
+
+    Attributes
+    ----------
+    read_only
+        The body must not change these.
+    originals
+        See `LoopRules`.
+    inductions
+        The induction variables, whose values the kernel adds to each input.
+    """
 
     read_only: Collection[str] = ()
     originals: Collection[str] = ()
@@ -146,6 +158,10 @@ def _plan(
         write.root.id for write in effects.writes.values() if not isinstance(write.statement, ast.Assign)
     }
     private = scope.private.difference(scope.targets)
+    read_in_workers = effects.reached([*code.reads, *scope.targets]) & {*scope.outside, *private}
+    read_in_kernel = fission.read_in_kernel.intersection(scope.outside)
+    uses_old_value = fission.read_in_kernel | added_to
+    not_idempotent = (uses_old_value & fission.ordered & results) - effects.drawing.figures
     return LoopPlan(
         Body(
             tree,
@@ -160,11 +176,10 @@ def _plan(
         records,
         results=tuple(sorted(results)),
         reductions=fission.written - fission.read_in_kernel,
-        read=frozenset(effects.reached([*code.reads, *scope.targets]) & {*scope.outside, *private}) - results,
-        read_in_kernel=frozenset(fission.read_in_kernel & scope.outside.keys()) - results,
+        read=frozenset(read_in_workers - results),
+        read_in_kernel=read_in_kernel - results,
         own=assigned_variables(code.uses).union(scope.targets) - private,
-        growing=frozenset((added_to | fission.read_in_kernel) & fission.ordered & results)
-        - effects.drawing.figures,
+        growing=not_idempotent,
         changes_rows=fission.changes_rows,
         write_lines=fission.write_lines,
         has_database=bool(guesses.DATABASE_METHODS & scope.called_names(*fission.ordered_statements)),
@@ -237,31 +252,32 @@ class Planner:
         )
 
     def _divide(self) -> Fission:
-        """Divide the body. A variable that only some paths assign may come from an earlier iteration, or not.
+        """Divide the body. A variable that only some paths assign may have a loop-carried dependence, or not.
 
         A start value suggests that it does: above the loop, or in only one branch of an `if`. Other paths that lack it
         are rarely taken, such as an inner loop without rounds. If ordering it has a cost, it stays in the workers.
         An iteration that reads it too early then fails with NameError.
         """
-        fission = divide(self._effects, self._results, is_loop=True, inductions=self._inputs.inductions)
-        unsure = (
-            self._effects.reached(use.name for use in self._scope.uses.inputs) - self._scope.uses.always_binds
-        )
-        unsure |= {use.name for use in self._scope.uses.inputs}
+        fission = self._fission_with(self._results)
+        read_early = {use.name for use in self._scope.uses.inputs}
+        read_by_functions = self._effects.reached(read_early) - self._scope.uses.always_binds
+        unsure = read_early | read_by_functions
         started = set(find_uses(self._loop.above).binds)
         for statement in self._scope.statements:
             if isinstance(statement, ast.If):
                 started |= self._started_by(statement)
-        for name in sorted(unsure & self._temporaries & started):
+        may_be_carried = unsure & self._temporaries & started
+        for name in sorted(may_be_carried):
             if name not in fission.ordered:
-                wider = divide(
-                    self._effects, {*self._results, name}, is_loop=True, inductions=self._inputs.inductions
-                )
+                wider = self._fission_with({*self._results, name})
                 if name in self._options.wanted or self._has_cost(wider, fission):
                     continue
                 fission = wider
             self._results.add(name)
         return fission
+
+    def _fission_with(self, ordered: set[str]) -> Fission:
+        return divide(self._effects, ordered, is_loop=True, inductions=self._inputs.inductions)
 
     def _started_by(self, statement: ast.If) -> set[str]:
         """Return the variables that only one branch assigns, and that an iteration with the other branch may use."""
@@ -272,7 +288,8 @@ class Planner:
         for branch, other in (statement.body, statement.orelse), (statement.orelse, statement.body):
             ends_iteration = bool(other) and isinstance(other[-1], ast.Continue | ast.Raise)
             used = self._effects.used_by(*other, *([] if ends_iteration else outside))
-            names |= (find_uses(branch).binds - find_uses(other).binds) & used
+            only_in_branch = find_uses(branch).binds - find_uses(other).binds
+            names |= only_in_branch & used
         return names
 
     def _has_cost(self, wider: Fission, fission: Fission) -> bool:
@@ -298,7 +315,8 @@ class Planner:
         if any(map(self._stores_function, self._effects.writes)):
             needed |= scope.captured  # a saved row has no lastprivate variables, but its function must work
         changed = scope.uses.binds | {path[0] for path in edited_paths(top_level(scope.statements))}
-        return ((needed & changed & scope.own) - scope.private).union(self._inputs.inductions)
+        of_iteration = scope.own - scope.private
+        return (needed & changed & of_iteration).union(self._inputs.inductions)
 
     def _stores_function(self, node: ast.AST) -> bool:
         """Return whether a write, or a part of it, keeps a function that the body has defined."""
@@ -420,6 +438,7 @@ class Planner:
         private = Parts(parts_in(scope.values.get(name) for name in scope.private))
         for statement in fission.ordered_statements:
             used = self._effects.used_by(statement)
+            used_ordered = used & fission.ordered
             problem = ""
             if any(map(self._effects.reads_clock, calls_in(statement))):
                 problem = "it cannot measure a time. Assign the time to a variable above the ordered lines."
@@ -429,9 +448,9 @@ class Planner:
                 )
             elif has_await([statement]):
                 problem = "it cannot use `await`. Assign the awaited value to a variable in a line above it."
-            elif used & fission.ordered & {*self._options.wanted, VALUE_NAME}:
+            elif used_ordered & {*self._options.wanted, VALUE_NAME}:
                 problem = "-o cannot collect its values. Append them to a list instead."
-            elif names := used & fission.ordered & scope.private:
+            elif names := used_ordered & scope.private:
                 problem = (
                     f"it cannot change `{min(names)}` in the workers. Move it above the other ordered lines."
                 )

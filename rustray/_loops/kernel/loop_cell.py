@@ -241,10 +241,8 @@ class LoopCell:
         read = {name: space[name] for name in plan.read if name in space}
         note_differences(plan.body.tree, read, self.options.private)
         note_late_pauses(plan.records.code.values(), effects.scope)
-        outside = {
-            name: space[name]
-            for name in (plan.read | plan.read_in_kernel) & space.keys() - effects.scope.private
-        }
+        read_only = (plan.read | plan.read_in_kernel) - effects.scope.private
+        outside = {name: space[name] for name in read_only if name in space}
         if not (plan.records.code or loop.comprehension):  # a failed run must not keep other variables alive
             has_keys = any(key_expressions(*effects.writes))
             outside = {

@@ -43,7 +43,7 @@ def _compile(statements: list[ast.stmt], file: str) -> CodeType:
 
 
 class OrderedLines:
-    """The state of one replay, besides its variables. `_loops/worker/aliases.py` explains its checks.
+    """The state of one replay, besides its variables. `_loops/worker/aliases.py` explains its guards.
 
     Parameters
     ----------

@@ -1,4 +1,4 @@
-"""Follows the objects that an iteration hands to the kernel, and that also have a second name.
+"""Follows the objects that an iteration hands to the kernel, and that also have an *alias*.
 
 All records of an iteration travel in one pickle, with their objects as they are at its end. So the objects stay
 connected to each other, and `rows.append(row)` sees a later `row["y"] = y`. This equals plain Python, unless:
@@ -9,7 +9,7 @@ connected to each other, and `rows.append(row)` sees a later `row["y"] = y`. Thi
 3. The identity of an object matters, as for a key. If the object is an outside variable or an input, the kernel uses
    its own *original*. For a key from deeper inside, the worker refuses the loop.
 
-Version 0.8 searched the code for second names instead. But `y[:1]` is a view for an array and a copy for a list, and a
+Version 0.8 searched the code for aliases instead. But `y[:1]` is a view for an array and a copy for a list, and a
 function may return its argument. Only the objects show the difference.
 """
 

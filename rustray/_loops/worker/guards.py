@@ -1,4 +1,4 @@
-"""Checks in a worker that the iterations of a plain loop keep the rules that its code does not show.
+"""The *guards* of a worker verify that the iterations of a plain loop keep the rules that its code does not show.
 
 A worker cannot know which element is its last one. So it compares the variables after each batch, before the values of
 this batch leave. Within a batch, it compares them after the first element, and then for 5 % of the time. If a
@@ -48,7 +48,7 @@ _OF_IPYTHON = "get_ipython", "_dh", "_exit_code"
 
 
 class Guards:
-    """The checks of one worker. `space` has the global variables, and `own` are the names of each iteration."""
+    """The guards of one worker. `space` has the global variables, and `own` are the names of each iteration."""
 
     def __init__(self, space: dict[str, Any], own: Collection[str], rules: LoopRules) -> None:
         self._rules = rules

@@ -172,7 +172,7 @@ class Snapshot:
     ----------
     recorded
         What the row gets if the value does not change. This is the object if the write `may_keep` it. Otherwise it is
-        a copy, so that the guards of `second_names` do not follow an object which the write only reads.
+        a copy, so that the guards of `aliases` do not follow an object which the write only reads.
     """
 
     def __init__(self, value: object, levels: int, *, may_keep: bool) -> None:

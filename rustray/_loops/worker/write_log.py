@@ -3,7 +3,7 @@
 A *write* is the text of a statement with *holes*, such as `grid[_0, _1] += _2`, followed by the values of its holes.
 The writes are appended to the row of their element. So a saved value needs no other record, also after the user has
 edited the cell or restarted the kernel. An ordered line is recorded like a write, with one hole for all its values.
-`_loops/` has the kernel's side, and explains the design.
+`_loops/kernel/replay.py` has the kernel's side.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ NEW_WRITES_NAME = "__cell_new_writes__"
 KERNEL_NAME = "__kernel__"
 """In the text of a write, the name of the kernel's `OrderedLines`."""
 _BEGIN = f"{KERNEL_NAME}.begin(_0, _1, _2)"
-"""The record at the start of a row whose objects have second names. `EscapedObjects.finish` returns its values."""
+"""The record at the start of a row whose objects have aliases. `EscapedObjects.finish` returns its values."""
 _LATER_USES = f"{KERNEL_NAME}.add_later_uses(_0)"
 UNSENDABLE = (
     "Line {0} runs in the notebook, and needs a value of type {1}, which a worker cannot send. Above that line, assign "
@@ -68,7 +68,7 @@ def text_name(number: int) -> str:
 
 
 class LoopRules(NamedTuple):
-    """What a worker checks and returns for a plain loop.
+    """What a worker guards and returns for a plain loop.
 
     Attributes
     ----------

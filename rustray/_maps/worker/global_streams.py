@@ -1,4 +1,6 @@
-"""Gives each iteration of a plain loop its own stream of each global random generator. `loops/seeds.py` has the rules.
+"""Gives each iteration of a plain loop its own stream of each global random generator.
+
+`_loops/kernel/seeds.py` has the rules.
 
 An import must not change these streams, because only the first iteration in each worker runs it. The import of rich
 draws one number, and scikit-learn imports rich. An import may also bring a generator, in the middle of an iteration.

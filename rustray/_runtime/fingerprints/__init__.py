@@ -15,7 +15,7 @@ A *fingerprint* identifies what a map computes. Its *parts* are functions, class
 
 tests/unit/runtime/fingerprints/test_rules.py has the tests of these rules.
 
-`values/` hashes code and values, and `files/` observes and compares files. `maps/saved/` puts them together.
+`values/` hashes code and values, and `files/` observes and compares files. `_maps/saved/` puts them together.
 """
 
 import time
