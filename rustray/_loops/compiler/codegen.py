@@ -27,10 +27,11 @@ def load(name: str) -> ast.expr:
     return ast.Name(name, ast.Load())
 
 
-def call(method: Callable[..., object], *arguments: Any) -> ast.expr:
+def call(method: Callable[..., object], *arguments: Any, **flags: bool) -> ast.expr:
     """Return a call of a method of `WriteLog`. An argument is a node or a constant."""
     nodes = [part if isinstance(part, ast.expr) else ast.Constant(part) for part in arguments]
-    return ast.Call(ast.Attribute(load(WRITES_NAME), method.__name__, ast.Load()), nodes, [])
+    keywords = [ast.keyword(name, ast.Constant(flag)) for name, flag in flags.items()]
+    return ast.Call(ast.Attribute(load(WRITES_NAME), method.__name__, ast.Load()), nodes, keywords)
 
 
 class Role(Enum):

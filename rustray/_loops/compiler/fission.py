@@ -362,7 +362,7 @@ class _Passes:
             case Role.OPERAND | Role.STARRED:
                 value = call(WriteLog.operand, value)
             case Role.ARGUMENT if not (is_into_container or write.statement in self._last_writes):
-                value = call(WriteLog.argument, value)
+                value = call(WriteLog.operand, value, is_argument=True)
         if is_key and hole.role is not Role.INDEX:
             value = call(WriteLog.keys, value)
         if self._scope.private and self._effects.keeps_objects(name):

@@ -207,13 +207,19 @@ class WriteLog(list[object]):
             value = list(value)  # type: ignore[arg-type]
         return DataCopier().copy(value)
 
-    def operand(self, value: Any) -> object:
-        """Return the hole for the value of `+=`, `extend`, `update` or a slice, with any receiver."""
+    def operand(self, value: Any, is_argument: bool = False) -> object:
+        """Return the hole for the value of `+=`, `extend`, `update` or a slice, with any receiver.
+
+        With `is_argument`, it is for `v[key].append(value)`. If that receiver is no container, a later change is
+        refused. One method serves both, because a call of a helper would change the count of references.
+        """
         if type(value) in scalars:
             return value
         local = object()  # see `used`
         if sys.getrefcount(value) == sys.getrefcount(local) and _is_self_contained(value):
             return value
+        if is_argument:
+            return self._snapshot(value, levels=0, may_keep=True)
         if isinstance(value, Iterator | MappingView):
             value = list(value)  # type: ignore[arg-type]
         return self._snapshot(value, ALL_LEVELS, may_keep=False)
@@ -232,15 +238,6 @@ class WriteLog(list[object]):
         elif is_array_like(value) and not may_yield_views(value):
             return copy.copy(value)
         return self.operand(value)
-
-    def argument(self, value: object) -> object:
-        """Return the hole for `v[key].append(value)`. If the receiver is no container, a later change is refused."""
-        if type(value) in scalars:
-            return value
-        local = object()  # see `used`
-        if sys.getrefcount(value) == sys.getrefcount(local) and _is_self_contained(value):
-            return value
-        return self._snapshot(value, levels=0, may_keep=True)
 
     def assign(self, is_into_container: bool, text: str, value: object, *keys: object) -> None:
         """Record `v[key] = value`. The snapshot comes after the keys, whose code may still change the value."""

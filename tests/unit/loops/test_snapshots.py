@@ -93,7 +93,7 @@ def test_only_a_changed_value_travels_twice(size: int) -> None:
 def test_a_fresh_array_needs_no_snapshot() -> None:
     writes = WriteLog()
     writes.assign(False, "h[_1] = _0", np.ones(2), 0)
-    holes = writes[1], writes.operand(np.ones(2)), writes.argument(np.ones(2))
+    holes = writes[1], writes.operand(np.ones(2)), writes.operand(np.ones(2), is_argument=True)
     assert set(map(type, holes)) == {np.ndarray}
 
 
