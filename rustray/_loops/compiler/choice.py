@@ -11,12 +11,13 @@ from rustray._base.errors import OptionError
 from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.options import RemoteOptions
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.effects import Effects, has_slow_name
-from rustray._loops.compiler.induction import find_induction_variables, with_counters
+from rustray._loops.compiler.induction import find_induction_variables, with_inductions
 from rustray._loops.compiler.locate import Candidate, Loop, find_candidates, read_loop
 from rustray._loops.compiler.no_loop import NO_LOOP, library_loop_advice
 from rustray._loops.compiler.plan import InputRules, Planner
-from rustray._loops.compiler.scope import Scope, Variables, names_used_by
+from rustray._loops.compiler.scope import BodyScope, Variables, names_used_by
 from rustray._loops.compiler.syntax import (
     REFUSAL_PREFIX,
     called_name,
@@ -79,12 +80,12 @@ def _is_quick(candidate: Candidate, variables: Variables) -> bool:
         inner_loops -= 1  # it has only one input
     if inner_loops or any(isinstance(node, ast.MatMult | ast.Await) for node in nodes):
         return False
-    effects = Effects(Scope([loop], (), variables))
+    effects = Effects(BodyScope([loop], (), variables))
     return not any(map(effects.weight, calls_in(*loop.body)))
 
 
 def _has_bar(candidate: Candidate) -> bool:
-    return any(called_name(call).startswith(("tqdm", "trange")) for call in calls_in(candidate.statement))
+    return any(called_name(call).startswith(guesses.PROGRESS_BARS) for call in calls_in(candidate.statement))
 
 
 def _refusal_in_source(
@@ -95,11 +96,13 @@ def _refusal_in_source(
         loop = read_loop(statements, candidate, options)
         variables = variables._replace(space=_expected_variables(loop, variables))
         body = loop.statement.body
-        counters = find_induction_variables(
-            Effects(Scope(body, loop.clause.names, variables)), loop.statement.iter
+        inductions = find_induction_variables(
+            Effects(BodyScope(body, loop.clause.names, variables)), loop.statement.iter
         )
-        scope = Scope(body, with_counters(loop.clause, counters).names, variables, private=loop.private)
-        rules = InputRules(counters=[counter.name for counter in counters])
+        scope = BodyScope(
+            body, with_inductions(loop.clause, inductions).names, variables, private=loop.private
+        )
+        rules = InputRules(inductions=[induction.name for induction in inductions])
         Planner(Effects(scope), loop, options, rules).plan()
     except OptionError as error:
         return with_user_names(str(error)).removeprefix(REFUSAL_PREFIX)

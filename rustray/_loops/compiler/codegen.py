@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterator
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.effects import Effects
-from rustray._loops.compiler.scope import LOOKUPS
 from rustray._loops.compiler.syntax import (
     UNPACKING_METHODS,
     called_name,
@@ -20,20 +20,18 @@ from rustray._loops.compiler.syntax import (
     key_expressions,
     root_of,
 )
-from rustray._loops.worker.write_log import WRITES_NAME, part_name
-
-_CANNOT_TRAVEL = LOOKUPS | {"open", "get_ipython", "keys", "values", "items"}
-"""The values of these calls belong to their process."""
+from rustray._loops.worker.write_log import WRITES_NAME, WriteLog, part_name
 
 
 def load(name: str) -> ast.expr:
     return ast.Name(name, ast.Load())
 
 
-def call(method: str, *arguments: Any) -> ast.expr:
+def call(method: Callable[..., object], *arguments: Any, **flags: bool) -> ast.expr:
     """Return a call of a method of `WriteLog`. An argument is a node or a constant."""
     nodes = [part if isinstance(part, ast.expr) else ast.Constant(part) for part in arguments]
-    return ast.Call(ast.Attribute(load(WRITES_NAME), method, ast.Load()), nodes, [])
+    keywords = [ast.keyword(name, ast.Constant(flag)) for name, flag in flags.items()]
+    return ast.Call(ast.Attribute(load(WRITES_NAME), method.__name__, ast.Load()), nodes, keywords)
 
 
 class Role(Enum):
@@ -153,12 +151,12 @@ class Hoister:
         match node:
             case ast.Call():
                 # A picture and a print use their values at once, so the iteration may change these afterwards.
-                method = ""
+                method = None
                 if self._effects.drawing.is_of_matplotlib(node):
-                    method = "used"
+                    method = WriteLog.used
                 self.search(node.func)
                 for argument in node.args:
-                    self._take(argument, "text" if root_of(node.func) == "print" else method)
+                    self._take(argument, WriteLog.text if root_of(node.func) == "print" else method)
                 for keyword in node.keywords:
                     self._take(keyword.value, method)
             case (
@@ -180,13 +178,13 @@ class Hoister:
                     if isinstance(child, ast.expr):
                         self._take(child)
 
-    def _take(self, node: ast.expr, method: str = "") -> None:
+    def _take(self, node: ast.expr, method: Callable[..., object] | None = None) -> None:
         """`method` is the method of `WriteLog` that prepares the value."""
         if isinstance(node, ast.Constant | ast.Lambda) or (not method and self._is_at_hand(node)):
             return
         is_value = isinstance(getattr(node, "ctx", ast.Load()), ast.Load)
         is_syntax = not is_value or isinstance(node, ast.Starred | ast.Slice | ast.Tuple)
-        must_stay = not method and called_name(node) in _CANNOT_TRAVEL
+        must_stay = not method and called_name(node) in guesses.CANNOT_TRAVEL
         if is_syntax or must_stay or self._is_ordered(node):
             self.search(node)
             return

@@ -1,8 +1,9 @@
-"""Divides the body of a loop between the workers and the kernel. Compilers call this binding-time analysis.
+"""Divides the body of a loop between the workers and the kernel: *loop fission*, by a binding-time analysis.
 
-1. A variable is *ordered* if only the kernel knows its value. The planner names the first ones.
+1. A variable is *ordered* if only the kernel knows its value. The planner names the first ones: the results, and
+   the variables with a loop-carried dependence.
 2. A statement that uses an ordered variable is ordered, and so is all that it assigns or changes. A simple write into
-   such a variable is only recorded. The passes repeat until nothing is added.
+   such a variable is only recorded (an *ordered reduction*). The passes repeat until nothing is added.
 3. The worker keeps each `if`, `for` and `try` whose first line is not ordered. So inner loops stay in the workers.
 4. Nothing overtakes an effect. After an ordered line that may have one, the rest of the iteration is ordered.
 5. If the kernel decides about a `break` or `continue`, it also runs the code that this may skip.
@@ -12,7 +13,8 @@ from __future__ import annotations
 
 import ast
 import hashlib
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from rustray._base.text.hidden_names import is_hidden
@@ -37,7 +39,7 @@ from rustray._loops.compiler.syntax import (
     values_of,
     without_values,
 )
-from rustray._loops.worker.write_log import KERNEL_NAME, WRITES_NAME, text_name
+from rustray._loops.worker.write_log import KERNEL_NAME, WRITES_NAME, WriteLog, text_name
 
 
 class _OrderedJump(Exception):
@@ -70,8 +72,9 @@ class Ordering(NamedTuple):
     effect: ast.stmt | None
 
 
+@dataclass(frozen=True)
 class Fission:
-    """One division of a body. The statements that advance the `counters` stay in the workers.
+    """One division of a body.
 
     Attributes
     ----------
@@ -85,50 +88,89 @@ class Fission:
         The variables with simple writes.
     write_lines
         These writes, `without_values`.
-    seen
+    read_in_kernel
         The variables that the ordered code may use.
     draws
         Whether drawing lines are ordered.
     changes_rows
-        See `Plan`.
+        See `LoopPlan`.
     history
         The ordered statements, in the order in which the passes have found them. Only the advice needs it.
     """
 
+    statements: tuple[ast.stmt, ...]
+    records: Records
+    ordered: frozenset[str]
+    ordered_statements: tuple[ast.stmt, ...]
+    written: frozenset[str]
+    write_lines: tuple[str, ...]
+    read_in_kernel: frozenset[str]
+    draws: bool
+    changes_rows: bool
+    history: Mapping[ast.stmt, Ordering]
+
+
+def divide(
+    effects: Effects, ordered: Iterable[str], *, is_loop: bool, inductions: Collection[str] = ()
+) -> Fission:
+    """Divide a body, given its first `ordered` variables. The workers advance the induction variables."""
+    passes = _Passes(effects, ordered, is_loop=is_loop, inductions=inductions)
+    while True:
+        before = passes.progress()
+        fission = passes.run_next()
+        if passes.progress() == before:
+            return fission
+
+
+class _Passes:
+    """What the passes over one body have learned. It only grows, so they reach a fixed point."""
+
     def __init__(
-        self, effects: Effects, ordered: Iterable[str], *, is_loop: bool, counters: Collection[str] = ()
+        self, effects: Effects, ordered: Iterable[str], *, is_loop: bool, inductions: Collection[str]
     ) -> None:
         self._effects = effects
         self._scope = effects.scope
         self._is_loop = is_loop
-        self._counters = counters
-        self.ordered = set(ordered)
-        self.seen: set[str] = set()
-        self.draws = is_loop and effects.drawing.is_common
+        self._inductions = inductions
+        self._ordered = set(ordered)
+        self._read_in_kernel: set[str] = set()
+        self._draws = is_loop and effects.drawing.is_common
         self._whole: set[ast.stmt] = set()  # the blocks that the kernel runs with their first line
         self._keys: set[str] = set()  # the ordered variables whose objects may become keys
-        recorded = [write.statement for write in effects.writes.values() if write.root.id in self.ordered]
+        recorded = [write.statement for write in effects.writes.values() if write.root.id in self._ordered]
         self._last_writes = set(last_writes(self._scope.statements, recorded))
-        self.history: dict[ast.stmt, Ordering] = {}
+        self._history: dict[ast.stmt, Ordering] = {}
         self._effect: ast.stmt | None = None
-        before = None
-        while before != self._progress():
-            before = self._progress()
-            self._code: list[list[ast.stmt]] = []
-            self.ordered_statements: list[ast.stmt] = []
-            self.changes_rows = False
-            self.written: set[str] = set()
-            self.write_lines: list[str] = []
-            self._texts: dict[str | int, int] = {}  # a number stands for an item of `_code`
-            self._sent: list[object] = []
-            self._is_behind_effect = False
-            self.statements = self._inputs()
-            self.statements += self._block(self._scope.statements, self._scope.captured, [], is_top=True)
 
-    def _progress(self) -> tuple[int, ...]:
-        return len(self.ordered), len(self.seen), len(self._whole), len(self._keys), self.draws
+    def run_next(self) -> Fission:
+        """Generate all code again, with what the earlier passes have learned."""
+        self._code: list[list[ast.stmt]] = []
+        self._ordered_statements: list[ast.stmt] = []
+        self._changes_rows = False
+        self._written: set[str] = set()
+        self._write_lines: list[str] = []
+        self._texts: dict[str | int, int] = {}  # a number stands for an item of `_code`
+        self._sent: list[object] = []
+        self._is_behind_effect = False
+        statements = self._inputs()
+        statements += self._block(self._scope.statements, self._scope.captured, [], is_top=True)
+        return Fission(
+            statements=tuple(statements),
+            records=self._records(),
+            ordered=frozenset(self._ordered),
+            ordered_statements=tuple(self._ordered_statements),
+            written=frozenset(self._written),
+            write_lines=tuple(self._write_lines),
+            read_in_kernel=frozenset(self._read_in_kernel),
+            draws=self._draws,
+            changes_rows=self._changes_rows,
+            history=dict(self._history),
+        )
 
-    def records(self) -> Records:
+    def progress(self) -> tuple[int, ...]:
+        return len(self._ordered), len(self._read_in_kernel), len(self._whole), len(self._keys), self._draws
+
+    def _records(self) -> Records:
         signature = ""
         if self._code:
             signature = hashlib.sha256(repr(self._sent).encode()).hexdigest()[:12]
@@ -149,24 +191,27 @@ class Fission:
         return load(text_name(list(self._texts).index(text)))
 
     def _is_ordered(self, node: ast.stmt | ast.expr) -> bool:
-        if self.draws and any(map(self._effects.drawing.draws, calls_in(node))):
+        if self._draws and any(map(self._effects.drawing.draws, calls_in(node))):
             return True
-        return not self.ordered.isdisjoint(self._effects.used_by(node))
+        return not self._ordered.isdisjoint(self._effects.used_by(node))
 
     def _of_worker(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the worker's own variables among these names, and among those of their functions."""
-        return tuple(sorted((self._effects.reached(names) & self._scope.own) - self.ordered))
+        of_worker = self._scope.own - self._ordered
+        return tuple(sorted(self._effects.reached(names) & of_worker))
 
     def _inputs(self) -> list[ast.stmt]:
         """Return the records that give the kernel the ordered variables of the `for` line."""
         statements = []
-        for name in sorted(self.ordered.intersection(self._scope.targets)):
+        for name in sorted(self._ordered.intersection(self._scope.targets)):
             self._sent.append(name)
             if is_output(self._scope.values.get(name)):
                 statements.append(_record(self._text(f"{name} = {KERNEL_NAME}.input({name!r})", 1)))
             else:
                 statements.append(
-                    _record(self._text(f"{name} = _0", 1), call("input", load(name), name in self._keys))
+                    _record(
+                        self._text(f"{name} = _0", 1), call(WriteLog.input, load(name), name in self._keys)
+                    )
                 )
         return statements
 
@@ -181,11 +226,11 @@ class Fission:
             rest = statements[position + 1 :]
             is_whole = self._is_behind_effect or statement in self._whole
             if is_top and is_whole and any(jumps([statement])):
-                return result + self._ordered([statement, *rest], live, modes, may_jump=True)
+                return result + self._ordered_line([statement, *rest], live, modes, may_jump=True)
             try:
                 if self._is_behind_effect and not self._may_overtake(statement):
                     in_worker = list(filter(self._may_overtake, rest))
-                    result += self._ordered([statement], live | _reads(in_worker), modes)
+                    result += self._ordered_line([statement], live | _reads(in_worker), modes)
                 else:
                     result += self._statement(statement, live | _reads(rest), modes)
             except _OrderedJump:
@@ -198,20 +243,20 @@ class Fission:
     def _may_overtake(self, statement: ast.stmt) -> bool:
         """Return whether a line only pauses, counts, frees a variable or takes the time. No effect matters to it."""
         if is_pause(statement, self._effects):
-            return follows_call_of_worker(statement, self._effects, self.ordered_statements)
+            return follows_call_of_worker(statement, self._effects, self._ordered_statements)
         if blocks_of(statement):
             return False
         if isinstance(statement, ast.Delete):
             return isinstance(statement.targets[0], ast.Name)
         calls = calls_in(statement)
         only_times = any(map(self._effects.reads_clock, calls)) and not any(map(self._effects.weight, calls))
-        return only_times or not find_uses([statement]).binds.isdisjoint(self._counters)
+        return only_times or not find_uses([statement]).binds.isdisjoint(self._inductions)
 
     def _statement(self, statement: ast.stmt, live: set[str], modes: list[ast.withitem]) -> list[ast.stmt]:
         if (write := self._effects.writes.get(statement)) and (recording := self._write(write, live)):
             return recording
         if statement in self._whole or self._is_ordered(head_of(statement)):
-            return self._ordered([statement], live, modes)
+            return self._ordered_line([statement], live, modes)
         if blocks_of(statement):
             return [self._compound(statement, live, modes)]
         return [statement]
@@ -239,14 +284,14 @@ class Fission:
             self._whole.add(statement)
         if isinstance(result, ast.Try | ast.TryStar):
             is_quick = not any(map(self._effects.weight, calls_in(statement)))
-            if (is_quick and len(self._code) > count) or self._guards_only_writes(statement):
+            if (is_quick and len(self._code) > count) or self._tries_only_writes(statement):
                 self._whole.add(statement)
             for handler in result.handlers:
                 # A variable of an earlier iteration raises NameError, which `except Exception` must not hide.
-                handler.body.insert(0, ast.Expr(call("note_handled")))
+                handler.body.insert(0, ast.Expr(call(WriteLog.note_handled)))
         return result
 
-    def _guards_only_writes(self, statement: ast.stmt) -> bool:
+    def _tries_only_writes(self, statement: ast.stmt) -> bool:
         """Return whether the body of a `try` computes nothing in the worker. Its handlers are for the kernel then."""
         body = blocks_of(statement)[0]
         for line in body:
@@ -265,25 +310,25 @@ class Fission:
     def _write(self, write: Write, live: set[str]) -> list[ast.stmt]:
         """Return the code that records a simple write, or [] if the statement needs more than that."""
         name = write.root.id
-        if name not in self.ordered or self._effects.is_setting(write.statement):
+        if name not in self._ordered or self._effects.is_setting(write.statement):
             return []
         simple = SimpleWrite(write.statement)
         if any(self._is_ordered(hole.value) for hole in simple.holes):
             return []
-        self.written.add(name)
-        self.write_lines.append(without_values(write.statement))
+        self._written.add(name)
+        self._write_lines.append(without_values(write.statement))
         self._sent.append(simple.text)
         may_keep = self._effects.keeps_objects(name) or is_table(self._scope.outside[name])
-        is_followed = may_keep and (name in self.seen or self._changes_stored(name))
+        is_followed = may_keep and (name in self._read_in_kernel or self._changes_stored(name))
         values = [self._value(hole, write, is_followed=is_followed) for hole in simple.holes]
         parts = [self._text(simple.text, write.root.lineno), *values]
         recording = [_record(*parts)]
         is_assignment = any(hole.role is Role.ASSIGNED for hole in simple.holes)
         if is_assignment and write.statement not in self._last_writes:
-            recording = [ast.Expr(call("assign", self._effects.is_into_container(write), *parts))]
-        if is_followed and (write.keys or name in self.seen):
+            recording = [ast.Expr(call(WriteLog.assign, self._effects.is_into_container(write), *parts))]
+        if is_followed and (write.keys or name in self._read_in_kernel):
             recording += self._expose(live)
-            self.changes_rows |= bool(write.keys)
+            self._changes_rows |= bool(write.keys)
         return [ast.copy_location(statement, write.statement) for statement in recording]
 
     def _changes_stored(self, name: str) -> bool:
@@ -311,26 +356,26 @@ class Fission:
         is_into_container = self._effects.is_into_container(write)
         match hole.role:
             case Role.INDEX:
-                value = call("key" if is_key else "used", value)
+                value = call(WriteLog.key if is_key else WriteLog.used, value)
             case Role.OPERAND if is_into_container:
-                value = call("items", value, isinstance(variable, dict))
+                value = call(WriteLog.items, value, isinstance(variable, dict))
             case Role.OPERAND | Role.STARRED:
-                value = call("operand", value)
+                value = call(WriteLog.operand, value)
             case Role.ARGUMENT if not (is_into_container or write.statement in self._last_writes):
-                value = call("argument", value)
+                value = call(WriteLog.operand, value, is_argument=True)
         if is_key and hole.role is not Role.INDEX:
-            value = call("keys", value)
+            value = call(WriteLog.keys, value)
         if self._scope.private and self._effects.keeps_objects(name):
-            value = call("pinned", value, tuple(sorted(self._scope.private)))
+            value = call(WriteLog.pinned, value, tuple(sorted(self._scope.private)))
         if is_followed:
-            value = call("kept", value, name in self.seen)
+            value = call(WriteLog.kept, value, name in self._read_in_kernel)
         if is_hidden(name):
-            value = call("with_originals", value)
+            value = call(WriteLog.with_originals, value)
         return value
 
     def _expose(self, live: set[str]) -> list[ast.stmt]:
         names = self._of_worker(live)
-        return [ast.Expr(call("expose", names))] if names else []
+        return [ast.Expr(call(WriteLog.expose, names))] if names else []
 
     def _keys_from_worker(self, code: list[ast.stmt]) -> tuple[str, ...]:
         """Return the values that ordered code may use as keys, or assign to a variable that becomes a key."""
@@ -340,16 +385,16 @@ class Fission:
             use.statement for use in uses if use.action is not Action.READ and use.name in self._keys
         }
         keys.update(use.name for use in uses if use.statement in assignments)
-        self._keys |= keys & self.ordered
-        return tuple(sorted(keys - self.ordered - self._scope.outside.keys()))
+        self._keys |= keys & self._ordered
+        return tuple(sorted(keys - self._ordered - self._scope.outside.keys()))
 
     def _add_to_history(self, statements: list[ast.stmt]) -> None:
         effect = self._effect if self._is_behind_effect else None
-        new = Ordering(statements, frozenset(self.ordered), effect)
+        new = Ordering(statements, frozenset(self._ordered), effect)
         # After an ordered `continue`, the next pass adds the rest of the body.
-        self.history[statements[0]] = self.history.get(statements[0], new)._replace(statements=statements)
+        self._history[statements[0]] = self._history.get(statements[0], new)._replace(statements=statements)
 
-    def _ordered(
+    def _ordered_line(
         self, statements: list[ast.stmt], live: set[str], modes: list[ast.withitem], *, may_jump: bool = False
     ) -> list[ast.stmt]:
         """Return the code that asks the kernel to run these statements."""
@@ -358,8 +403,8 @@ class Fission:
             raise _OrderedJump
         effects = self._effects
         first = statements[0]
-        self.ordered |= find_uses(statements).binds
-        self.ordered.update(filter(None, map(root_of, effects.changes(*statements))))
+        self._ordered |= find_uses(statements).binds
+        self._ordered.update(filter(None, map(root_of, effects.changes(*statements))))
         parts = Hoister(effects, self._is_ordered)
         if not self._is_behind_effect or self._may_overtake(first):
             parts.search(first)
@@ -368,21 +413,21 @@ class Fission:
         ]
         calls = calls_in(*code)
         has_effect = effects.may_have_effects(*code) or any(map(effects.is_setting, statements))
-        self.ordered_statements += code
+        self._ordered_statements += code
         for part in effects.changes(*code):
             links = [link for link in chain_of(part) if getattr(link, "attr", "") not in INDEXERS]
-            self.changes_rows |= root_of(part) in self._scope.own or len(links) > 2
+            self._changes_rows |= root_of(part) in self._scope.own or len(links) > 2
         takes_item = any(called_name(node).endswith("pop") for node in calls)  # also within an expression
-        self.changes_rows |= has_effect or takes_item
+        self._changes_rows |= has_effect or takes_item
         if modes:
             code = [ast.copy_location(ast.With(modes, code), first)]
         used = effects.used_by(*code)
-        self.seen |= used
-        self.ordered |= used & self._scope.unsendable
+        self._read_in_kernel |= used
+        self._ordered |= used & self._scope.unsendable
         if has_effect and not self._is_behind_effect:
             self._effect = first
         self._is_behind_effect |= has_effect
-        self.draws |= any(map(effects.drawing.draws, calls)) or bool(used & effects.drawing.figures)
+        self._draws |= any(map(effects.drawing.draws, calls)) or bool(used & effects.drawing.figures)
         if used & self._scope.unsendable:
             used |= self._scope.captured
         variables = self._of_worker(used)
@@ -390,9 +435,12 @@ class Fission:
         self._sent += [*map(ast.dump, parts.values), variables]
         text = self._text(len(self._code), first.lineno)
         self._code.append(code)
-        recording = [ast.Expr(call("ordered", text, variables, keys, *parts.values)), *self._expose(live)]
+        recording = [
+            ast.Expr(call(WriteLog.ordered, text, variables, keys, *parts.values)),
+            *self._expose(live),
+        ]
         if has_effect or "savefig" in map(called_name, calls):
-            recording.append(ast.Expr(call("note_folder")))
+            recording.append(ast.Expr(call(WriteLog.note_folder)))
         return [ast.copy_location(statement, first) for statement in recording]
 
 

@@ -6,6 +6,7 @@ import ast
 from collections.abc import Mapping
 
 from rustray._cells.code.assigned_names import top_level
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of
 
 NO_LOOP = (
@@ -17,8 +18,6 @@ _JOBLIB = (
     "line {} has `n_jobs`, so its loop is inside joblib. Remove %%remote --map, add `import joblib, "
     'rustray.util.joblib`, and put the slow call below `with joblib.parallel_config("rustray"):`. Use n_jobs=-1.'
 )
-_OPTIONS_OF_APPLY = frozenset({"raw", "result_type", "by_row", "engine", "include_groups", "args"})
-_WINDOWS = frozenset({"rolling", "expanding", "resample"})
 
 
 def library_loop_advice(statements: list[ast.stmt], space: Mapping[str, object]) -> str:
@@ -38,7 +37,7 @@ def library_loop_advice(statements: list[ast.stmt], space: Mapping[str, object])
 def _comprehension_for(call: ast.Call, table: ast.expr, space: Mapping[str, object]) -> str:
     keywords = {keyword.arg: keyword for keyword in call.keywords}
     methods = set(map(called_name, calls_in(table)))
-    if keywords.keys() & _OPTIONS_OF_APPLY or methods & _WINDOWS:
+    if keywords.keys() & guesses.OPTIONS_OF_APPLY or methods & guesses.WINDOW_METHODS:
         return "which calls the function for each of the same rows, groups or windows."
     axis = keywords.pop("axis", None)
     has_rows = axis is not None and ast.unparse(axis.value) in ("1", "'columns'")

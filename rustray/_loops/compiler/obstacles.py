@@ -10,8 +10,9 @@ from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.kernel.replays import quoted
 from rustray._loops.advice import may_be_private, private_advice
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.causes import Cause, first_cause
-from rustray._loops.compiler.effects import SAVES, Effects, is_output
+from rustray._loops.compiler.effects import Effects, is_output
 from rustray._loops.compiler.fission import Fission
 from rustray._loops.compiler.locate import Loop
 from rustray._loops.compiler.syntax import called_name, calls_in, head_of, names_in, replaced, root_of
@@ -23,7 +24,7 @@ _NOTHING_LEFT = "So nothing slow is left for the workers."
 def has_results(effects: Effects, collected: Collection[str]) -> bool:
     """Return whether a body collects variables or saves files. Otherwise `--private` would leave nothing of it."""
     called = effects.scope.called_names(*effects.scope.statements)
-    saves = any(SAVES.match(name) or name in ("write", "write_text", "imsave", "plot") for name in called)
+    saves = any(guesses.SAVES.match(name) or name in guesses.LEAVES_RESULT for name in called)
     return saves or bool(collected)
 
 
@@ -31,15 +32,15 @@ class Obstacle:
     """What keeps `work`, a part of an ordered statement, in the kernel. `results` include the variables of `-o`."""
 
     def __init__(
-        self, work: ast.expr, effects: Effects, split: Fission, loop: Loop, results: Collection[str]
+        self, work: ast.expr, effects: Effects, fission: Fission, loop: Loop, results: Collection[str]
     ) -> None:
         self._work = work
         self._effects = effects
         self._scope = effects.scope
-        self._split = split
+        self._fission = fission
         self._loop = loop
         self._results = frozenset(results)
-        self._cause: Cause = first_cause(work, effects, split)
+        self._cause: Cause = first_cause(work, effects, fission)
 
     def explanation(self) -> str:
         """Return the text of a refusal, which follows "line 3"."""
@@ -82,7 +83,7 @@ class Obstacle:
         return self._filtered_inputs() or self._keys_as_inputs()
 
     def _ordered_arguments(self) -> set[str]:
-        return self._effects.used_by(self._work) & self._split.ordered
+        return self._effects.used_by(self._work) & self._fission.ordered
 
     def _only_draws(self) -> bool:
         draws = isinstance(self._work, ast.Call) and self._effects.drawing.draws(self._work)
@@ -190,7 +191,9 @@ class Obstacle:
         of_cause = set(filter(self._may_be_private, self._cause.names))
         if not of_cause:
             return ""
-        others = (self._results & self._split.seen) - find_uses(self._loop.below).names(Action.READ)
+        read_below = find_uses(self._loop.below).names(Action.READ)
+        loop_carried = self._results & self._fission.read_in_kernel
+        others = loop_carried - read_below
         for names in of_cause.union(filter(self._may_be_private, others)), of_cause:
             if has_results(self._effects, self._results - names):
                 return private_advice(sorted(names))

@@ -1,4 +1,4 @@
-"""Follows the objects that an iteration hands to the kernel, and that also have a second name.
+"""Follows the objects that an iteration hands to the kernel, and that also have an *alias*.
 
 All records of an iteration travel in one pickle, with their objects as they are at its end. So the objects stay
 connected to each other, and `rows.append(row)` sees a later `row["y"] = y`. This equals plain Python, unless:
@@ -9,7 +9,7 @@ connected to each other, and `rows.append(row)` sees a later `row["y"] = y`. Thi
 3. The identity of an object matters, as for a key. If the object is an outside variable or an input, the kernel uses
    its own *original*. For a key from deeper inside, the worker refuses the loop.
 
-Version 0.8 searched the code for second names instead. But `y[:1]` is a view for an array and a copy for a list, and a
+Version 0.8 searched the code for aliases instead. But `y[:1]` is a view for an array and a copy for a list, and a
 function may return its argument. Only the objects show the difference.
 """
 
@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations import class_name
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 from rustray._loops.shared_parts import Parts, outermost, parts_in
 from rustray._pickling.serialization.changes import is_constant
 from rustray._pickling.serialization.hooks import collecting
@@ -122,7 +122,7 @@ class EscapedObjects:
         self._unread: list[object] = []
         self._of_lines: list[object] = []
         self._items: list[object] = []
-        self._states: list[tuple[int, ObjectState]] = []
+        self._states: list[tuple[int, WatchedObject]] = []
         self._keys: list[tuple[int, object]] = []
         self.refusal = ""
 
@@ -151,13 +151,13 @@ class EscapedObjects:
             self.add(value, is_read=True)
         self._of_lines += self._handed[count:]
         if self._unread:
-            self._states.append((line, ObjectState(self._unread, with_generators=True)))
+            self._states.append((line, WatchedObject(self._unread, with_generators=True)))
             self._unread = []
 
     def pin(self, value: object, private: Iterable[object], line: int) -> None:
         """Demand that the parts of `private` objects in a value stay as they are at this line."""
         if parts_in([value]) and (shared := outermost([value], Parts(parts_in(private)).__contains__)):
-            self._states.append((line, ObjectState(shared)))
+            self._states.append((line, WatchedObject(shared)))
 
     def expose(self, live: Iterable[object]) -> None:
         """The kernel may change the values so far, while the iteration continues with the `live` ones."""

@@ -3,7 +3,7 @@
 A *write* is the text of a statement with *holes*, such as `grid[_0, _1] += _2`, followed by the values of its holes.
 The writes are appended to the row of their element. So a saved value needs no other record, also after the user has
 edited the cell or restarted the kernel. An ordered line is recorded like a write, with one hole for all its values.
-`_loops/` has the kernel's side, and explains the design.
+`_loops/kernel/replay.py` has the kernel's side.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from types import GeneratorType
 from typing import Any, NamedTuple
 
 from rustray._integrations.array_copies import may_yield_views
-from rustray._loops.read_only import ObjectState
+from rustray._loops.read_only import WatchedObject
 from rustray._loops.worker.aliases import EscapedObjects, Outside
 from rustray._loops.worker.file_order import LaterFiles
 from rustray._loops.worker.snapshots import (
@@ -45,7 +45,7 @@ NEW_WRITES_NAME = "__cell_new_writes__"
 KERNEL_NAME = "__kernel__"
 """In the text of a write, the name of the kernel's `OrderedLines`."""
 _BEGIN = f"{KERNEL_NAME}.begin(_0, _1, _2)"
-"""The record at the start of a row whose objects have second names. `EscapedObjects.finish` returns its values."""
+"""The record at the start of a row whose objects have aliases. `EscapedObjects.finish` returns its values."""
 _LATER_USES = f"{KERNEL_NAME}.add_later_uses(_0)"
 UNSENDABLE = (
     "Line {0} runs in the notebook, and needs a value of type {1}, which a worker cannot send. Above that line, assign "
@@ -68,11 +68,11 @@ def text_name(number: int) -> str:
 
 
 class LoopRules(NamedTuple):
-    """What a worker checks and returns for a plain loop.
+    """What a worker guards and returns for a plain loop.
 
     Attributes
     ----------
-    returned
+    live_out
         The variables of an iteration that the lines below the loop read.
     has_own_figures
         Whether an iteration may leave a figure open in the worker.
@@ -92,7 +92,7 @@ class LoopRules(NamedTuple):
         Whether the code shows any result of the loop. Otherwise a change is its purpose, and `--private` is no help.
     """
 
-    returned: tuple[str, ...]
+    live_out: tuple[str, ...]
     has_own_figures: bool
     sets_seed: bool
     has_seed_option: bool
@@ -137,7 +137,7 @@ class Body:
     def written_names(self) -> list[str]:
         if self.loop is None:
             return sorted(self.collected)
-        return sorted({*self.collected, *self.loop.returned, *self.loop.ordered})
+        return sorted({*self.collected, *self.loop.live_out, *self.loop.ordered})
 
     def variables(self) -> dict[str, object]:
         """Return the global variables that the statements need."""
@@ -174,21 +174,25 @@ class WriteLog(list[object]):
 
     _has_snapshots = False
     _later_files: LaterFiles | None = None
-    inputs: Sequence[tuple[str, ObjectState]] = ()
+    inputs: Sequence[tuple[str, WatchedObject]] = ()
     globals_before: dict[str, object] | None = None
     swallowed: Sequence[str | None] = ()
     folders: Sequence[tuple[str, int]] = ()
     refusal = ""
-    text = staticmethod(str)
 
     @functools.cached_property
-    def handover(self) -> EscapedObjects:
+    def escaped(self) -> EscapedObjects:
         """Most iterations hand over only numbers and strings, and never need this."""
         return EscapedObjects()
 
     @functools.cached_property
     def _of_ordered_lines(self) -> list[tuple[int, dict[str, object]]]:
         return []
+
+    @staticmethod
+    def text(value: object) -> str:
+        """Return what an ordered `print` shows for a value."""
+        return str(value)
 
     @staticmethod
     def used(value: Any) -> object:
@@ -203,13 +207,19 @@ class WriteLog(list[object]):
             value = list(value)  # type: ignore[arg-type]
         return DataCopier().copy(value)
 
-    def operand(self, value: Any) -> object:
-        """Return the hole for the value of `+=`, `extend`, `update` or a slice, with any receiver."""
+    def operand(self, value: Any, is_argument: bool = False) -> object:
+        """Return the hole for the value of `+=`, `extend`, `update` or a slice, with any receiver.
+
+        With `is_argument`, it is for `v[key].append(value)`. If that receiver is no container, a later change is
+        refused. One method serves both, because a call of a helper would change the count of references.
+        """
         if type(value) in scalars:
             return value
         local = object()  # see `used`
         if sys.getrefcount(value) == sys.getrefcount(local) and _is_self_contained(value):
             return value
+        if is_argument:
+            return self._snapshot(value, levels=0, may_keep=True)
         if isinstance(value, Iterator | MappingView):
             value = list(value)  # type: ignore[arg-type]
         return self._snapshot(value, ALL_LEVELS, may_keep=False)
@@ -228,15 +238,6 @@ class WriteLog(list[object]):
         elif is_array_like(value) and not may_yield_views(value):
             return copy.copy(value)
         return self.operand(value)
-
-    def argument(self, value: object) -> object:
-        """Return the hole for `v[key].append(value)`. If the receiver is no container, a later change is refused."""
-        if type(value) in scalars:
-            return value
-        local = object()  # see `used`
-        if sys.getrefcount(value) == sys.getrefcount(local) and _is_self_contained(value):
-            return value
-        return self._snapshot(value, levels=0, may_keep=True)
 
     def assign(self, is_into_container: bool, text: str, value: object, *keys: object) -> None:
         """Record `v[key] = value`. The snapshot comes after the keys, whose code may still change the value."""
@@ -261,38 +262,38 @@ class WriteLog(list[object]):
         if type(value) in scalars:
             return value
         value = self.used(value)
-        self.handover.add_keys(value, sys._getframe(1).f_lineno)
+        self.escaped.add_keys(value, sys._getframe(1).f_lineno)
         return value
 
     def keys(self, value: object) -> object:
         """Note a written value that may become a key, or that may have keys."""
         if type(value) not in scalars and not is_scalar(value):
-            self.handover.add_keys(_recorded(value), sys._getframe(1).f_lineno)
+            self.escaped.add_keys(_recorded(value), sys._getframe(1).f_lineno)
         return value
 
     def kept(self, value: object, is_read: bool) -> object:
         """Note a value that a write stores, and that later records may change. Ordered lines may also read it."""
         if type(value) not in scalars:
-            self.handover.add(_recorded(value), is_read=is_read)
+            self.escaped.add(_recorded(value), is_read=is_read)
         return value
 
     def with_originals(self, items: Any) -> object:
         """Note the list or dict of a comprehension. The kernel puts its own inputs and variables into it."""
         parts = [*items, *items.values()] if type(items) is dict else items
         if not scalars.issuperset(map(type, parts)):
-            self.handover.add_items(items)
+            self.escaped.add_items(items)
         return items
 
     def pinned(self, value: object, private: Sequence[str]) -> object:
         """Note a value that a write stores, and that may contain parts of the `private` objects."""
         if type(value) not in scalars:
             frame = sys._getframe(1)
-            self.handover.pin(_recorded(value), map(frame.f_globals.get, private), frame.f_lineno)
+            self.escaped.pin(_recorded(value), map(frame.f_globals.get, private), frame.f_lineno)
         return value
 
     def expose(self, live: Sequence[str]) -> None:
         """The last record may change a `kept` value, and the iteration may still read the `live` variables."""
-        self.handover.expose(map(sys._getframe(1).f_globals.get, live))
+        self.escaped.expose(map(sys._getframe(1).f_globals.get, live))
 
     def ordered(self, text: str, variables: Sequence[str], keys: Sequence[str], *parts: object) -> None:
         """Record an ordered line, with the `variables` and the `parts` that it needs. It uses some as `keys`."""
@@ -301,8 +302,8 @@ class WriteLog(list[object]):
         for number, part in enumerate(parts):
             values[part_name(number)] = iter(list(part)) if type(part) is GeneratorType else part
         for name in keys:
-            self.handover.add_keys(values.get(name), frame.f_lineno)
-        self.handover.add_line(values.values(), frame.f_lineno)
+            self.escaped.add_keys(values.get(name), frame.f_lineno)
+        self.escaped.add_line(values.values(), frame.f_lineno)
         self += (text, values)
         self._of_ordered_lines.append((frame.f_lineno, values))
         self._mark_output()
@@ -324,9 +325,9 @@ class WriteLog(list[object]):
     def input(self, value: object, is_key: bool) -> object:
         """Note the value of a variable of the `for` line that ordered lines assign again."""
         line = sys._getframe(1).f_lineno
-        self.handover.add_line([value], line)
+        self.escaped.add_line([value], line)
         if is_key:
-            self.handover.add_keys(value, line)
+            self.escaped.add_keys(value, line)
         return value
 
     def note_folder(self) -> None:
@@ -336,7 +337,7 @@ class WriteLog(list[object]):
 
     def watch_input(self, name: str, value: object) -> None:
         if type(value) not in scalars and not (is_scalar(value) or is_constant(value)):
-            self.inputs = [*self.inputs, (name, ObjectState(value))]
+            self.inputs = [*self.inputs, (name, WatchedObject(value))]
 
     def watch_globals(self) -> None:
         self.globals_before = sys._getframe(1).f_globals.copy()
@@ -346,21 +347,21 @@ class WriteLog(list[object]):
             self.swallowed = [*self.swallowed, error.name]
 
     def finish(
-        self, returned: Sequence[str], space: dict[str, object], outside: Outside, element: object
+        self, live_out: Sequence[str], space: dict[str, object], outside: Outside, element: object
     ) -> None:
         """Complete the records at the end of the element. `element` is its input."""
         later_uses = self._later_files.finish() if self._later_files else None
         if self._has_snapshots:
             self[:] = [part.finish() if type(part) is Snapshot else part for part in self]
-        for name in returned:
+        for name in live_out:
             if name in space:
                 self += (f"{name} = _0", space[name])
-        if "handover" in vars(self):
+        if "escaped" in vars(self):
             inputs = {name: state.value for name, state in self.inputs}
-            second_names = self.handover.finish(self, outside, inputs, element)
-            self.refusal = self.handover.refusal
-            if any(second_names):
-                self[:0] = _BEGIN, *second_names
+            aliases = self.escaped.finish(self, outside, inputs, element)
+            self.refusal = self.escaped.refusal
+            if any(aliases):
+                self[:0] = _BEGIN, *aliases
         if later_uses:  # first, because the wrong content of a file may let an ordered line fail
             self[:0] = _LATER_USES, later_uses
 
