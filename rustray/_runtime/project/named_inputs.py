@@ -13,6 +13,10 @@ from itertools import islice
 from pathlib import PurePath
 from typing import Any
 
+from rustray._base.model.atoms import ATOMS
+from rustray._integrations import class_name, package_of
+from rustray._pickling.serialization.bindings import is_code
+from rustray._pickling.serialization.modules import is_local
 from rustray._runtime.client.project import AbsolutePath, UnsentInput
 from rustray._runtime.project.files import File, contains_home, is_inside, parent_of
 from rustray._runtime.project.folders import OUTSIDE, Listing, data_roots
@@ -22,9 +26,10 @@ MAX_PARTS = 20
 MAX_UNLISTED = 100
 """So many paths outside the listing are looked up on the disk."""
 MAX_LENGTH = 1024
+_NAMESPACES = ("types.SimpleNamespace", "argparse.Namespace")
 
 
-def possible_paths(values: Iterable[Any], depth: int = 2) -> Iterator[str]:
+def possible_paths(values: Iterable[Any], depth: int = 2, *, with_fields: bool = False) -> Iterator[str]:
     """Yield the paths among inputs, such as those of `enumerate(zip(...))`. A plain word is usually not a path."""
     for value in values:
         # A proxy, or a subclass of a container, may load data in its own methods.
@@ -34,11 +39,36 @@ def possible_paths(values: Iterable[Any], depth: int = 2) -> Iterator[str]:
         elif issubclass(kind, str):
             if len(value) <= MAX_LENGTH and ("/" in value or "." in value):
                 yield str(value)
-        elif depth and issubclass(kind, (tuple, list)):
-            parts = tuple.__iter__(value) if issubclass(kind, tuple) else list.__iter__(value)
-            yield from possible_paths(islice(parts, MAX_PARTS), depth - 1)
-        elif depth and issubclass(kind, dict):
-            yield from possible_paths(list(islice(dict.values(value), MAX_PARTS)), depth - 1)
+        elif depth and kind not in ATOMS:
+            parts = _items_of(value)
+            if with_fields and not parts:
+                parts = _fields_of(value)
+            yield from possible_paths(parts, depth - 1, with_fields=with_fields)
+
+
+def _items_of(value: Any) -> list[object]:
+    kind = type(value)
+    if issubclass(kind, tuple):
+        return list(islice(tuple.__iter__(value), MAX_PARTS))
+    if issubclass(kind, list):
+        return list(islice(list.__iter__(value), MAX_PARTS))
+    if issubclass(kind, dict):
+        return list(islice(dict.values(value), MAX_PARTS))
+    return []
+
+
+def _fields_of(value: Any) -> list[object]:
+    """Return the first fields of a row, or of the user's own object. A library's object may just name its source."""
+    kind = type(value)
+    if kind.__name__ == "Series" and package_of(kind) == "pandas":
+        return list(value.array[:MAX_PARTS]) if value.dtype.kind == "O" else []
+    is_own = kind.__module__ == "__main__" or is_local(kind.__module__) or class_name(kind) in _NAMESPACES
+    if not is_own or is_code(value):  # the worker's own import creates such a value
+        return []
+    try:
+        return _items_of(object.__getattribute__(value, "__dict__"))
+    except Exception:  # usually AttributeError, but a proxy may define `__dict__` as a property
+        return []
 
 
 def first_unsent(
@@ -62,7 +92,8 @@ def first_unsent(
 
 def paths_into_project(values: Iterable[object], folder: str) -> list[str]:
     """Return the absolute paths into the project of a working directory. Each machine has its own home folder."""
-    paths = [os.path.normpath(name) for name in possible_paths(values) if os.path.isabs(name)]
+    names = possible_paths(values, with_fields=True)
+    paths = [os.path.normpath(name) for name in names if os.path.isabs(name)]
     if not paths or contains_home(folder):
         return []
     (root,) = data_roots(folder)

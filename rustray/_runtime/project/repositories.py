@@ -55,9 +55,9 @@ class Repositories:
         nearest = top = self.top_of(parent_of(path))
         while top:
             rules = self._rules(top, chosen)
-            if rules and ignores(rules, path):
+            if rules and _is_excluded(rules, path, top):
                 # A pattern such as "*.csv" must spare the tracked files of an inner repository too.
-                hides_repository = top != nearest and ignores(rules, nearest)
+                hides_repository = top != nearest and _is_excluded(rules, nearest, top)
                 return not self.tracks(top if hides_repository else nearest, path)
             top = self.top_of(parent_of(top))
         return False
@@ -69,6 +69,15 @@ class Repositories:
                 for _folder, text in read_rules(top, file):
                     lines += [line for line in text.splitlines() if not line.startswith("#")]
             if chosen != top and chosen.startswith(top):
-                lines = [line for line in lines if not ignores(((top, line),), chosen)]
+                lines = [line for line in lines if not _is_excluded(((top, line),), chosen, top)]
             self._lists[top, chosen] = ((top, "\n".join(lines)),) if lines else ()
         return self._lists[top, chosen]
+
+
+def _is_excluded(rules: Rules, path: str, top: str) -> bool:
+    """As in Git, a line with "!" cannot include a path whose folder is excluded."""
+    while path != top:
+        if ignores(rules, path):
+            return True
+        path = parent_of(path)
+    return False

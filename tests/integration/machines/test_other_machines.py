@@ -490,7 +490,9 @@ def test_versions_of_a_node_that_joins_later(
 
 
 def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, tmp_path: Path) -> None:
-    Path("helper.py").write_text("def name(n):\n    return f'out{n}.txt'")
+    Path("helper.py").write_text(
+        "import os\nDATA = os.path.abspath('data')\ndef name(n):\n    return f'out{n}.txt'"
+    )
     runtime = Path(registry.new_session_folder())
     notebook = Notebook(
         RUSTRAY_RUNTIME_DIR=str(runtime),
@@ -506,6 +508,8 @@ def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, t
         notebook.run(start)
         notebook.run("%%remote\nPath('cell.txt').write_text(open('data/x.csv').read())")
         assert Path("cell.txt").read_text() == "1"
+        shown = notebook.run("%%remote\nPath(helper.DATA).exists()")
+        assert shown.value == "True" and "relative path" not in shown.text["stderr"]
         notebook.run("ROOT = Path.cwd()\ndef has(name):\n    return (ROOT / name).exists()")
         assert "Use the relative path '.'" in notebook.run("%%remote\nhas('data')").text["stderr"]
         gate = notebook.make_gate(tmp_path / "gate")

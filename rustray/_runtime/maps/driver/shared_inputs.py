@@ -129,8 +129,11 @@ def note_owned_parts(*, subject: Subject, cell: CodeType | None) -> None:
 
 
 def values_read_by(subject: Subject, cell: CodeType | None) -> Iterator[object]:
-    """Yield the variables of a cell or function, and of the functions that it calls. Only iterating costs time."""
-    for _name, value in _variables(subject, cell):
+    """Yield the variables of a cell or function, and of the functions that it calls. Only iterating costs time.
+
+    The variables of local modules are left out, because a worker imports these modules itself.
+    """
+    for _name, value in _variables(subject, cell, enters_modules=False):
         yield value
 
 
@@ -138,8 +141,13 @@ def _history_of(subject: Subject, cell: CodeType | None) -> _History:
     return _histories[cell or _code_of(subject.code) or subject.name]
 
 
-def _variables(subject: Subject, cell: CodeType | None) -> Iterator[tuple[str, object]]:
-    return _function_variables(subject.code) if cell is None else _cell_variables(cell, subject.variables)
+def _variables(
+    subject: Subject, cell: CodeType | None, *, enters_modules: bool = True
+) -> Iterator[tuple[str, object]]:
+    bindings = Bindings(enters_modules=enters_modules, limit=MAX_FUNCTIONS)
+    if cell is None:
+        return _function_variables(subject.code, bindings)
+    return _cell_variables(cell, subject.variables, bindings)
 
 
 def _code_of(function: object) -> CodeType | None:
@@ -166,32 +174,32 @@ def _unpacked(inputs: Iterable[object]) -> list[object]:
     return [value for value in values if type(value) not in ATOMS]
 
 
-def _cell_variables(cell: CodeType, variables: dict[str, object]) -> Iterator[tuple[str, object]]:
-    bindings = Bindings(limit=MAX_FUNCTIONS)
+def _cell_variables(
+    cell: CodeType, variables: dict[str, object], bindings: Bindings
+) -> Iterator[tuple[str, object]]:
     bindings.add_cell(cell, variables)
     # An earlier loop may have left `part` in the notebook, but the functions see the `part` of their element.
     own = set(cell.co_names) - variables.keys()
     return _data(variable for variable in bindings.variables if variable.name not in own)
 
 
-def _function_variables(function: object) -> Iterator[tuple[str, object]]:
+def _function_variables(function: object, bindings: Bindings) -> Iterator[tuple[str, object]]:
     """Yield the variables that a callable reads. The arguments of a `partial` and `self` are variables too."""
     if isinstance(function, functools.partial):
         parameters = _parameters(function.func)
         yield from zip(parameters, function.args, strict=False)
         yield "args", function.args[len(parameters) :]
         yield from function.keywords.items()
-        yield from _function_variables(function.func)
+        yield from _function_variables(function.func, bindings)
     elif isinstance(function, MethodType):
         yield "self", function.__self__
-        yield from _function_variables(type(function.__self__))
+        yield from _function_variables(type(function.__self__), bindings)
     elif is_code(function):
-        bindings = Bindings(limit=MAX_FUNCTIONS)
         bindings.add(function)
         yield from _data(bindings.variables)
     else:
         yield "self", function
-        yield from _function_variables(type(function))
+        yield from _function_variables(type(function), bindings)
 
 
 def _data(variables: Iterable[Variable]) -> Iterator[tuple[str, object]]:

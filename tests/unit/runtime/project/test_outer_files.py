@@ -8,12 +8,14 @@ import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
+import pandas
 import pytest
 
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import folders, git_index, outer_files
-from rustray._runtime.project.destinations import may_write
+from rustray._runtime.project.destinations import link_advice, may_write
 from rustray._runtime.project.files import File
 from rustray._runtime.project.named_inputs import (
     first_synced,
@@ -320,3 +322,52 @@ def test_which_absolute_paths_get_advice(project: Project) -> None:
     assert not advice("../data/a.csv", "/scratch/a.csv", "/", f"{top}-2/a.csv", top / "only_on_server")
     assert not advice(top / "data/copied.h5", top / ".venv/bin/python")
     assert not advice(top, folder=str(Path.home()))
+    own_class = type("Settings", (SimpleNamespace,), {"__module__": "__main__"})
+    library_class = type("Image", (SimpleNamespace,), {"__module__": "PIL"})
+    row = next(pandas.DataFrame({"folder": [str(top)]}).iterrows())
+    assert advice(own_class(root=top)) == advice(SimpleNamespace(root=top)) == advice(row) == ".."
+    assert not advice(
+        library_class(source=top), own_class(root="../data"), own_class, pandas.Series([1.5]), object()
+    )
+
+
+@pytest.mark.parametrize("file", [".gitignore", "../.config/git/ignore"])
+@pytest.mark.parametrize(
+    ("lines", "sent"),
+    [
+        ("private/ *.csv !a.csv", "a.csv"),
+        ("private !private/sub/", "a.csv"),
+        ("private/* !a.csv", "a.csv private/a.csv"),
+        ("private/** !private/a.csv", "a.csv private/a.csv"),
+        ("private/* !private/sub/", "a.csv private/sub/a.csv"),
+        ("private/ !private/", "a.csv private/a.csv private/sub/a.csv"),
+        ("* !*/ !*.csv", "a.csv private/a.csv private/sub/a.csv"),
+    ],
+)
+def test_only_our_own_list_includes_a_file_in_an_excluded_folder(
+    project: Project, file: str, lines: str, sent: str
+) -> None:
+    project.working = project.top
+    project.git("init")
+    project.create("a.csv", "private/a.csv", "private/sub/a.csv")
+    project.create(file, text=lines.replace(" ", "\n"))
+    assert project.sent() == set(sent.split())
+    project.create(".rustrayignore", text="!private/sub/a.csv")
+    assert project.sent() == {*sent.split(), "private/sub/a.csv"}
+
+
+@pytest.mark.parametrize("link", ["models", "notebooks/excluded"])
+def test_the_advice_for_a_link_lets_its_files_arrive(project: Project, link: str) -> None:
+    project.git("init")
+    project.create("../disk/a", "../secrets/a")
+    project.create(".git/info/exclude", text="excluded")
+    project.link(link, "../disk")
+    project.link("private", "../secrets")
+    context = folders.data_roots(str(project.working)), project.scanner.repositories
+    for name in ("private/a", f"{link}/.hidden", "../disk/a"):
+        assert not link_advice(f"{project.top}/{name}", *context)
+    path = f"{project.top}/{link}/new"
+    assert not may_write(path, *context)
+    ((line, file),) = re.findall(r"'(.*)' to (.*)\.", link_advice(path, *context))
+    Path(file).write_text(line)
+    assert may_write(path, *context)
