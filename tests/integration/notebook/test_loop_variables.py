@@ -205,3 +205,30 @@ def test_the_advice_for_a_handle_works(notebook: Notebook) -> None:
 def test_astropy_can_be_imported_after_a_shell_command(notebook: Notebook) -> None:
     pytest.importorskip("astropy")
     assert not notebook.run("%%remote -o one\n!true\nimport astropy\none = 1").error
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_the_first_iteration_does_not_wait_for_the_second_input(
+    notebook: Notebook, tmp_path: Path, count: int
+) -> None:
+    setup = f"""
+import os
+from tests.support import eventually
+def slow():
+    yield 1
+    eventually(lambda: os.path.exists('{tmp_path}/1'))
+    yield from range(2, {count} + 1)
+"""
+    cell = f"for k in slow():\n    os.mkdir(f'{tmp_path}/{{k}}')\n    big = np.full(200_000, k)\n    print(k)"
+    assert run(notebook, cell, setup=setup).text["stdout"].split() == ["1", "2", "3"][:count]
+    assert notebook.run("int(big[0])").value == str(count)
+
+
+def test_a_failing_generator_leaves_the_earlier_iterations_for_resume(notebook: Notebook) -> None:
+    setup = "import os\ndef numbers():\n    yield from range(200)\n    yield 200 // divisor\ndivisor = 0"
+    cell = "out = []\nfor k in numbers():\n    token = os.urandom(8)\n    out.append(token)"
+    line = "%%remote --map --name tokens"
+    assert "ZeroDivisionError" in run_fresh(notebook, cell, line=line, setup=setup).error
+    assert notebook.run("before, divisor = out, 1\nlen(out)").value == "200"
+    assert not notebook.run(f"{line} --resume\n{cell}").error
+    assert notebook.run("out == [*before, token]").value == "True"

@@ -33,7 +33,7 @@ from rustray._runtime.maps.saved.records import NewHashes, Saved
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.maps.tracker import Conclusion
 from rustray._runtime.maps.worker.batch import FunctionCaller
-from rustray.errors import ActorDiedError, SessionError
+from rustray.errors import ActorDiedError, OptionError, SessionError
 
 
 def finished(indices: range, status: Status = Status.RUNNING) -> Report:
@@ -267,9 +267,10 @@ def run_over(
     *,
     loop: str = "for x in xs",
     is_remote: bool = False,
+    outputs: tuple[str, ...] = ("value",),
 ) -> MapRun:
     work = Work(Subject("fit", abs), abs, functools.partial(FunctionCaller, False), content=b"fit")
-    layout = Layout("fit", None, outputs=("value",), loop=loop)
+    layout = Layout("fit", None, outputs=outputs, loop=loop)
     spec = RunSpec(work, Inputs(values), layout, TaskOptions(), MapOptions())
     site = OwnerSite(lambda *_request: owner, is_detached=True, keep=list if is_remote else None)
     return MapRun(session, spec, site)
@@ -311,3 +312,25 @@ def test_a_long_remote_run_needs_the_laptop_until_its_inputs_are_sent(
         shown.update(progress.sentences(run.state))
     assert (feeder.NEEDS_LAPTOP in shown) is (is_remote and is_long)
     assert not progress.sentences(run.state)
+
+
+@pytest.mark.parametrize(
+    ("error", "loop", "written"),
+    [(ValueError, "for", 20), (OptionError, "for", 0), (KeyboardInterrupt, "for", 0), (ValueError, "", 0)],
+)
+def test_an_error_of_a_loops_iterator_waits_for_the_earlier_writes(
+    session: Session, error: type[BaseException], loop: str, written: int
+) -> None:
+    def values() -> Iterator[int]:
+        yield from range(20 if loop else 0)
+        raise error("no more inputs")
+
+    def write_one() -> bool:
+        state.set_written(min(state.written + 1, state.done), is_writing=False)
+        return state.written < state.done
+
+    run = run_over(session, WorkingOwner(), values(), loop=loop, outputs=())
+    state = run.state
+    with pytest.raises(error, match="no more inputs"):
+        run.run(write_early=write_one)
+    assert state.written == written and not state.is_success
