@@ -1,4 +1,4 @@
-"""The data folders of all releases since 0.3 stay readable. tests/data_folders/write.py wrote them."""
+"""The data folders of all releases since 0.8 stay readable. tests/data_folders/write.py wrote them."""
 
 from __future__ import annotations
 
@@ -11,11 +11,9 @@ import pandas as pd
 import pytest
 
 import rustray
-from rustray.errors import DeserializationError
 from tests.support import ROOT
 
-UNSUPPORTED = ROOT / "tests/data_folders/0.2.0.zip"
-ARCHIVES = sorted(path for path in UNSUPPORTED.parent.glob("*.zip") if path != UNSUPPORTED)
+ARCHIVES = sorted(ROOT.glob("tests/data_folders/*.zip"))
 
 
 def test_this_version_has_a_data_folder() -> None:
@@ -38,17 +36,6 @@ def test_durable_values(archive: Path, tmp_path: Path, monkeypatch: pytest.Monke
         assert results.items()[0] == ("a", 1)
         ((key, error),) = results.failed
         assert key == "b" and isinstance(error, ValueError)
-
-
-def test_an_unreadable_value_names_its_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    shutil.unpack_archive(UNSUPPORTED, tmp_path)
-    (tmp_path / "durable-values").chmod(0o700)
-    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
-    with rustray.init("local", num_cpus=1, namespace="stored"):
-        for name in ("masked", "broadcast", "results"):
-            with pytest.raises(DeserializationError, match=rf"'{name}' .* stored with .*rustray 0\.2\.0"):
-                rustray.get(name)
-            assert name in rustray.names()
 
 
 READ_RUN = """

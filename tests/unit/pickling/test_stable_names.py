@@ -67,10 +67,9 @@ def test_a_new_process_finds_the_names() -> None:
     subprocess.run([sys.executable, "-c", program], input=data, check=True)
 
 
-@pytest.mark.parametrize("package", ["_pickling.integrations", "_integrations"], ids=["0.3", "0.4"])
-def test_the_names_of_writable_memory_maps_in_saved_runs(package: str) -> None:
+def test_the_names_of_writable_memory_maps_in_saved_runs() -> None:
     for name in ("_view", "_Region"):
-        reference = pickle.GLOBAL + f"rustray.{package}.numpy_memmap\n{name}\n".encode() + pickle.STOP
+        reference = pickle.GLOBAL + f"rustray._integrations.numpy_memmap\n{name}\n".encode() + pickle.STOP
         assert pickle.loads(reference) is getattr(numpy_memmap, name)
 
 

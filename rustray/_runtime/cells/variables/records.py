@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from rustray._pickling.serialization import serialize
 from rustray._pickling.serialization.parts import Path, Place
@@ -242,10 +242,6 @@ class Returned:
             item = Item(*serialize({name: OnArrival(decode, value)}))
             returned.bundles.append(Bundle((name,), item, hands_over_classes=False))
         return returned
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        self.waiting = state.pop("stayed", [])  # its name in the runs of versions 0.3 and 0.4
-        vars(self).update(state)
 
     def names(self) -> tuple[str, ...]:
         """Return the variables whose new values have left the worker."""

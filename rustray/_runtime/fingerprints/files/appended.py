@@ -36,7 +36,7 @@ def lost_rows(stamps: Stamps, present: Stamps) -> str:
         if use is not Use.APPENDED or before == NO_ROWS or entry not in present:
             continue
         subject = f"{path}, to which elements have appended,"
-        if before == IGNORED:  # versions up to 0.4 did not save the size
+        if before == IGNORED:  # `loading` saves no size
             if not is_disposable(path):
                 return f"{subject} may be shorter now"
         elif present[entry] == MISSING:

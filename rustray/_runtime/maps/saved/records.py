@@ -106,7 +106,7 @@ class Identity(NamedTuple):
 
     @property
     def resumes(self) -> bool:
-        return bool(self.signature.resumes)
+        return self.signature.resumes
 
     @property
     def watches_files(self) -> bool:

@@ -6,13 +6,13 @@ from array import array
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from rustray._base.errors import RustRayError
 from rustray._base.wire.messages.tasks import Printed
-from rustray._pickling.serialization import serialize
-from rustray._runtime.maps.kinds import PLAIN_CELL, CellResults
+from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Item, Layout, Outcome, Piece, Report, Rows, Status
 from rustray._runtime.maps.saved.writing import segments
 from rustray._runtime.maps.saved.writing.segments import ValueSegment
-from rustray._storage.durable.runs import RELEASED, VALUES, RunStore, StoredRun
+from rustray._storage.durable.runs import OLD_FORMAT, RELEASED, VALUES, RunStore, StoredRun
 
 
 class LoadedRun(NamedTuple):
@@ -47,7 +47,9 @@ def waiting_runs(notebook: str, store: RunStore) -> list[StoredRun]:
 
 
 def load_run(stored: StoredRun) -> LoadedRun:
-    """Read the values, inputs and output of a run from its folder. Raises OSError."""
+    """Read the values, inputs and output of a run from its folder. Raises OSError and RustRayError."""
+    if stored.has_old_format:
+        raise RustRayError(f"{stored.folder.path} cannot be read: {OLD_FORMAT}.")
     labels: dict[int, object] = {}
     pieces = []
     rows: dict[int, Rows] = {}
@@ -85,23 +87,7 @@ def load_run(stored: StoredRun) -> LoadedRun:
     elif status is Status.RUNNING:
         status = Status.STOPPED
     report = Report(status, pieces, notes=notes, usage=run.usage)
-    loaded = LoadedRun(_layout(stored), _chunks(labels, rows), report, results, output, missing_note)
-    if results and "is_background_cell" not in stored.state.layout:
-        return _upgraded_cell(loaded)
-    return loaded
-
-
-def _upgraded_cell(loaded: LoadedRun) -> LoadedRun:
-    """Convert a cell that version 0.3 or 0.4 saved. Its layout has a name for each result."""
-    names = loaded.layout.outputs[1:]
-    if "<stored>" in names:
-        layout = loaded.layout._replace(outputs=("value",), is_background_cell="<waiting>" in names)
-        return loaded._replace(layout=layout)
-    # A cell in a workspace had one result for each variable of `-o`.
-    value, *variables = loaded.results
-    items = {name: item for name, item in zip(names, variables, strict=True) if isinstance(item, Item)}
-    results = CellResults(value, returned=Item(*serialize(items)), waiting=Item(*serialize([])))
-    return loaded._replace(results=results.to_list())
+    return LoadedRun(_layout(stored), _chunks(labels, rows), report, results, output, missing_note)
 
 
 def _piece(segment: ValueSegment, positions: list[int]) -> Piece:

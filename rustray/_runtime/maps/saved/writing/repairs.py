@@ -13,17 +13,17 @@ from typing import NamedTuple
 class Attempt(NamedTuple):
     """The facts about an unfinished attempt that decide. They are on the disk even if its program was killed.
 
-    `resumes` is whether it ran with `resume`. It is None for versions up to 0.4, which did not save this.
+    `resumes` is whether it ran with `resume`.
     """
 
-    resumes: bool | None
+    resumes: bool
     keeps_errors: bool
     has_failed_element: bool
 
 
 def can_be_repair(attempt: Attempt) -> bool:
     """Return whether an edit after this attempt can be a repair."""
-    if attempt.resumes is False:  # the user has just added the option, and so asks for these values
+    if not attempt.resumes:  # the user has just added the option, and so asks for these values
         return True
     # With `errors="keep"`, a failed element is a normal result, which may stay forever.
     return attempt.has_failed_element and not attempt.keeps_errors

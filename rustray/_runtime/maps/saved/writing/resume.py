@@ -37,6 +37,7 @@ from rustray._storage.durable.record_file import FileRecord
 from rustray._storage.durable.runs import (
     ACCEPTED,
     DISMISSED,
+    OLD_FORMAT,
     RECEIVED,
     REFUSED,
     VALUES,
@@ -74,13 +75,10 @@ def _code_hash(signature: Signature) -> bytes:
     return sha256(ascii([(part, signature.parts[part]) for part in sorted(code)]).encode()).digest()
 
 
-def attempt_of(stored: StoredRun) -> Attempt:
-    signature = stored.state.signature
-    return Attempt(
-        resumes=signature.resumes if signature else None,
-        keeps_errors=stored.state.layout["keeps_errors"],
-        has_failed_element=stored.has_failed_element,
-    )
+def _after_upgrade(verdict: Verdict) -> Verdict:
+    if verdict.state is State.SAME:
+        return verdict
+    return verdict._replace(cause=f"{verdict.cause}, or {UPGRADE}")
 
 
 def is_same_program(before: Signature, now: Signature) -> bool:
@@ -104,6 +102,8 @@ class SourceRun:
         The names of the code that has changed since then, or "".
     is_cached
         Whether it has succeeded with `cache` and `resume`, and so counts as a part of the cache.
+    allows_repair
+        Whether its values survive an edit of the code.
     accepted
         The hashes of the edited code for which "force" has kept its values.
     written, unwritten
@@ -115,13 +115,10 @@ class SourceRun:
     verdict: Verdict
     edit: str
     is_cached: bool
+    allows_repair: bool
     accepted: set[bytes] = field(default_factory=set)
     written: Written | None = None
     unwritten: set[bytes] = field(default_factory=set)
-
-    @cached_property
-    def allows_repair(self) -> bool:
-        return can_be_repair(attempt_of(self.stored))
 
 
 class Candidate(NamedTuple):
@@ -235,13 +232,20 @@ class EarlierRuns:
             if not is_same_program(signature, own):
                 self.has_unrelated_runs = True
                 continue
+            if stored.has_old_format:
+                refusal = Verdict(State.CHANGED, OLD_FORMAT)
+                continue
             verdict = compare(signature.variables)
             if VERSION_PART in _edited_parts(signature, own):
                 self._of_other_versions.add(stored.run.id)
-                if verdict.state is not State.SAME:
-                    verdict = verdict._replace(cause=f"{verdict.cause}, or {UPGRADE}")
+                verdict = _after_upgrade(verdict)
             edit = listed([title_of(part) for part in _edited_parts(signature, own)])
-            source = SourceRun(stored, verdict, edit, bool(is_cached))
+            attempt = Attempt(
+                resumes=signature.resumes,
+                keeps_errors=stored.state.layout["keeps_errors"],
+                has_failed_element=stored.has_failed_element,
+            )
+            source = SourceRun(stored, verdict, edit, bool(is_cached), allows_repair=can_be_repair(attempt))
             if not stored.has_succeeded:
                 self._unfinished.append(source)
             if verdict.state is State.CHANGED:

@@ -6,7 +6,6 @@ import marshal
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from hashlib import sha256
 from typing import Any, NamedTuple
 
 import msgspec
@@ -74,20 +73,12 @@ class ValueSegment:
     identities: dict[int, Mapping[bytes, bytes]] = field(default_factory=dict)
     unusable: set[int] = field(default_factory=set)
     omitted: set[int] = field(default_factory=set)
-    first_id: int | None = None
+    first_id: int = 0
     reused_ids: dict[int, int] = field(default_factory=dict)
 
     def value_ids(self) -> list[int]:
         """Return the `SavedElement.id` of each element. The segment must have `names`."""
-        if self.first_id is not None:
-            return [self.reused_ids.get(index, self.first_id + index) for index in self.indices]
-        # Version 0.5 saved no ids. There, a copy has the address, the manifest and the run time of its original.
-        ids = []
-        addresses = addresses_of(self.streams, self.indices, self.names)
-        for address, files, seconds in zip(addresses, self.files, self.seconds, strict=True):
-            digest = sha256(ascii((address, files.manifest, seconds)).encode()).digest()
-            ids.append(int.from_bytes(digest))
-        return ids
+        return [self.reused_ids.get(index, self.first_id + index) for index in self.indices]
 
 
 class Attachment(NamedTuple):
@@ -150,7 +141,7 @@ def unpack(record: FileRecord) -> ValueSegment | Attachment:
     kind = head.pop("kind")
     if kind != _ELEMENTS:
         return Attachment(kind, _with_items(head["values"], blobs))
-    head.pop("failed", None)  # version 0.3 has not written it
+    del head["failed"]
     body = marshal.loads(blobs[-1])
     distinct = {id(plain): plain for plain in body["files"]}
     evidence = {key: evidence_from(*plain) for key, plain in distinct.items()}
