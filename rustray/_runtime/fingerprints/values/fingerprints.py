@@ -43,7 +43,7 @@ from rustray._runtime.fingerprints.values.values import FEW_STRINGS, ValueHasher
 KEY_BYTES = 20
 MAX_NAME = 1000
 """A string input up to this length is its own `Key.name`. A small array is hashed directly, up to this many numbers."""
-RECORD_FORMAT = 5
+RECORD_FORMAT = 6
 """Increase it between releases if cached pickles no longer load, for example after a class has moved."""
 _WITHOUT_EFFECT = frozenset({"logging", "sys", "warnings"})
 """Imports change these settings, and values do not depend on them."""
