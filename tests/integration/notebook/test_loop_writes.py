@@ -191,7 +191,7 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
             notebook, cell.replace("BAD", bad), line=line, setup=f"_folder = {str(own)!r}{SETUP}{setup}"
         ).error
 
-    if run_first("", "None") or notebook.run("described(globals());").kind == "RecursionError":  # a cycle
+    if run_first("", "None"):
         return "invalid"
     expected = variables(notebook)
     error = run_first(f"%%remote --map --name {name}", str(choice.randint(first_bad, 4)))
