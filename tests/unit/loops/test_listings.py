@@ -17,6 +17,7 @@ import pytest
 from rustray._loops.compiler.listing import listing
 from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.worker.lastprivate import LastPrivate
+from tests.support import ROOT
 from tests.support.loops_in_process import LocalNotebook
 
 FILES = sorted(Path(__file__).with_name("listings").glob("*.txt"))
@@ -45,6 +46,13 @@ def with_present_listing(file: Path) -> str:
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
 def test_the_compiler_gives_the_saved_listing(file: Path) -> None:
     assert with_present_listing(file) == file.read_text()
+
+
+def test_the_documentation_shows_a_present_listing() -> None:
+    page = (ROOT / "docs/internals/loops.md").read_text()
+    saved = FILES[0].with_name("best_score.txt").read_text()
+    for section in saved.replace(RULE, "\n").split("\n\n"):
+        assert section in page
 
 
 if __name__ == "__main__":
