@@ -1,4 +1,4 @@
-"""Take the picture of README.md: JupyterLab in Chromium, while a map cross-validates random forests.
+"""Take the picture of README.md: JupyterLab in Chromium, while a loop cross-validates random forests.
 
     python -m docs.tools.take_screenshot
 
@@ -34,8 +34,8 @@ from sklearn.model_selection import cross_val_score
 
 X, y = load_digits(return_X_y=True)
 sizes = range(1, 101)"""
-MAP = """\
-%%remote --map --name forests
+LOOP = """\
+%%remote --map
 scores = []
 for trees in sizes:
     forest = RandomForestClassifier(trees, random_state=0)
@@ -52,9 +52,9 @@ SHOW_DASHBOARD = """async name => {
 }"""
 
 
-def start_map(lab: Lab, page: Page) -> None:
-    """Run the notebook between the sidebar and the dashboard. Return when most of the map is done."""
-    cells = [SETUP, DATA, MAP]
+def start_loop(lab: Lab, page: Page) -> None:
+    """Run the notebook between the sidebar and the dashboard. Return when most of the loop is done."""
+    cells = [SETUP, DATA, LOOP]
     kernel = {"name": "python3", "display_name": "Python 3", "language": "python"}
     notebook = new_notebook(cells=list(map(new_code_cell, cells)), metadata={"kernelspec": kernel})
     nbformat.write(notebook, lab.notebooks / "digits.ipynb")
@@ -75,7 +75,7 @@ def main() -> None:
         )
         with running_lab(Path(folder), Path(sys.executable), command) as lab, running_browser() as browser:
             page = browser.new_page(viewport={"width": 1500, "height": 790}, device_scale_factor=1.5)
-            start_map(lab, page)
+            start_loop(lab, page)
             page.screenshot(path=PICTURE)
 
 

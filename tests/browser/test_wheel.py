@@ -76,12 +76,10 @@ def test_messages_lead_to_the_installed_documentation(python: Path, tmp_path: Pa
 
 def test_the_first_example_of_the_readme(python: Path, tmp_path: Path) -> None:
     path = tmp_path / "first.ipynb"
-    write_notebook(path, *first_example(), "print(rustray.__file__)")
+    write_notebook(path, *first_example(), "print(f'{len(distances)} {rustray.__file__}')")
     run(python.with_name("jupyter-execute"), "--inplace", path, folder=tmp_path)
-    _heading, _init, remote, check = nbformat.read(path, as_version=4).cells
-    number = re.search(r"\d{3}\.\d+", remote.outputs[-1].data["text/plain"])
-    assert number and float(number[0]) == pytest.approx(500)
-    assert check.outputs[0].text.startswith(f"{python.parents[1]}{os.sep}")
+    check = nbformat.read(path, as_version=4).cells[-1]
+    assert check.outputs[0].text.startswith(f"100 {python.parents[1]}{os.sep}")
 
 
 def test_the_sidebar_shows_a_cluster(python: Path, tmp_path: Path, page: Page) -> None:

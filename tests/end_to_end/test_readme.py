@@ -90,7 +90,7 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     for file, content in zip(files, ["y\n1\n", "Y\n2\n", "y\n3\n"], strict=True):
         Path(file).write_text(content)
     succeed(notebook, f"import pandas as pd\nfiles = {files!r}")
-    magic, body = example("%%remote --map").split("\n", 1)
+    magic, body = example("%%remote --map --name").split("\n", 1)
     fixed = repaired(body)
 
     def computed(option: str) -> int:
@@ -148,7 +148,7 @@ def notes_in(notebook: Notebook) -> set[str]:
 def test_a_day_with_the_examples(tmp_path: Path) -> None:
     """This notebook has its own cluster, which stops in the evening."""
     init, first_cell = first_example()
-    magic, body = example("%%remote --map").split("\n", 1)
+    magic, body = example("%%remote --map --name").split("\n", 1)
     fixed = f"{magic} --resume --cache\n{repaired(body)}"
     (tmp_path / "data").mkdir()
     for number, header in enumerate("yYy"):
@@ -167,7 +167,9 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
     with closing(Notebook(**environment)) as today:
         succeed(today, beginning)
         succeed(today, first_cell)
-        assert succeed(today, "round(_)").value == "500"
+        succeed(today, "parallel = distances")
+        succeed(today, first_cell.removeprefix("%%remote --map\n"))
+        assert succeed(today, "len(parallel), parallel == distances").value == "(100, True)"
         succeed(today, untrained)
         assert "From the cache" not in succeed(today, example("%%remote --cache")).text["stdout"]
         succeed(today, untrained)

@@ -12,7 +12,7 @@ from tests.engines.conftest import START_S
 from tests.support import ROOT
 
 EXPECTED = {
-    "quickstart": ["40 of 40 done", "The mean rate is between"],
+    "quickstart": ["The values are equal", "40 of 40 done", "The mean rate is between", "[5, 10]"],
     "tour": ["[0, 1, 4, 9]", "5,000,050,000", "'to'", "32 of 32 done", "step 2", "[0, 1, 8, 27, 64]"],
 }
 

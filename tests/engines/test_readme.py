@@ -40,7 +40,7 @@ def test_a_worker_without_jupyter_draws_a_figure(notebook: Notebook) -> None:
 
 def test_the_cells_and_the_actor(notebook: Notebook) -> None:
     value_of(notebook, example("%%remote"))
-    assert value_of(notebook, "round(_)") == "500"
+    assert value_of(notebook, "len(distances)") == "100"
     value_of(notebook, "class Line:\n    def fit(self, X, y):\n        self.slope = y / X")
     value_of(notebook, "model, X, y = Line(), 2, 6")
     value_of(notebook, example("%%remote -b"))
@@ -57,7 +57,7 @@ def test_the_sweep(notebook: Notebook, tmp_path: Path) -> None:
     for number, header in enumerate("yYy"):
         (tmp_path / f"run_{number}.csv").write_text(f"{header}\n{number}\n")
     value_of(notebook, f"import glob, pandas as pd\nfiles = sorted(glob.glob('{tmp_path}/*.csv'))")
-    sweep = example("%%remote --map")
+    sweep = example("%%remote --map --name")
     assert "2 of 3 done, 1 failed" in notebook.run(sweep).card
     fixed = sweep.replace("\n", " --resume --cache\n", 1).replace("data.y", "data.iloc[:, 0]")
     assert "1 computed" in notebook.run(fixed).card

@@ -21,7 +21,7 @@ EXPECTED = {
     "named_values": "restored: {'first': 0.9, 'second': 0.4} 499999500000",
     "objects": "the node is dead, but the value is available",
     "sweep": "39 from the cache, 1 computed",
-    "quickstart": "The mean rate is between",
+    "quickstart": "[5, 10]",
     "tour": "32 of 32 done",  # the final text of the progress bar
     "tasks_and_actors": "100 waits of 0.3 s took",
 }
