@@ -9,6 +9,7 @@ const TICK_MINUTES = [2, 5, 10, 20, 30, 60, 120, 180, 240, 360, 480];
 const SHORTEST_HISTORY_S = 300;
 const RECENT_LABELS = new Map([[-120, "−2 min"], [-60, "−1 min"], [0, "now"]]);
 const LANE_LABEL_PX = 12;
+const ACTIVE_STATES = ["waiting", "running", "alive"];
 
 // Returns the browser's time of day. `ago` is in seconds, and negative.
 function timeOfDay(ago) {
@@ -24,9 +25,18 @@ function timeLabels(seconds) {
   return labels;
 }
 
+// Returns the table of runs for a page that gets no new data. An active run keeps only its first count.
+function outdatedRuns(table) {
+  const isActive = table.rows.state.map((state) => ACTIVE_STATES.includes(state));
+  const state = table.rows.state.map((text, row) => (isActive[row] ? "unknown" : text));
+  const details = table.rows.details.map((text, row) => (isActive[row] ? text.split(", ")[0] : text));
+  return { ...table, rows: { ...table.rows, state, details }, values: {} };
+}
+
 class Panel {
   drawing; // the promise of `draw`
   list; // created with the first rows
+  isOutdated = false; // only the panel of the runs uses it
 
   constructor(item, options) {
     this.item = item;
@@ -145,9 +155,16 @@ class Panel {
     this.frame = requestAnimationFrame(() => this.render());
   }
 
+  setOutdated(isOutdated) {
+    if (isOutdated === this.isOutdated) return;
+    this.isOutdated = isOutdated;
+    this.render();
+  }
+
   render() {
     if (!this.table || !this.isDrawn || this.element.hidden || this.isPaused) return;
-    const table = this.charts.size ? this.showSpan() : this.table;
+    let table = this.charts.size ? this.showSpan() : this.table;
+    if (this.isOutdated) table = outdatedRuns(table);
     const { values, dots, legend, note, set, ...columns } = table;
     this.setValues(rowsOf(values), rowsOf(dots));
     showRows(this.legend, rowsOf(legend), (row) => make("span", { "data-label": row.label }, swatch(row), row.label));

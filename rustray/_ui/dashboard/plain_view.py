@@ -9,7 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from typing import Any, cast
 
-from rustray._base.text.colours import FAILED, ORANGE, TRACK
+from rustray._base.model.runs import ACTIVE_STATES
+from rustray._base.text.colours import CANCELLED, FAILED, ORANGE, TRACK
 from rustray._ui.dashboard.columns import Columns, PanelTable
 
 PLAIN_PANELS = ("health", "runs", "nodes")
@@ -25,9 +26,9 @@ def rows_of(table: PanelTable, source: str) -> list[Row]:
     return [dict(zip(columns, cells, strict=True)) for cells in zip(*columns.values(), strict=True)]
 
 
-def plain_html(tables: Mapping[str, PanelTable]) -> str:
-    """Return the view of the tables of PLAIN_PANELS."""
-    content = _health(tables["health"]) + _runs(tables["runs"]) + _nodes(tables["nodes"])
+def plain_html(tables: Mapping[str, PanelTable], *, is_outdated: bool = False) -> str:
+    """Return the view of the tables of PLAIN_PANELS. In an outdated view, the state of an active run is unknown."""
+    content = _health(tables["health"]) + _runs(tables["runs"], is_outdated) + _nodes(tables["nodes"])
     return f'<div style="max-width:60em">{content}</div>'
 
 
@@ -43,10 +44,12 @@ def _health(table: PanelTable) -> str:
     return html
 
 
-def _runs(table: PanelTable) -> str:
+def _runs(table: PanelTable, is_outdated: bool) -> str:
     parts = rows_of(table, "parts")
     rows = []
     for run in rows_of(table, "rows"):
+        if is_outdated and run["state"] in ACTIVE_STATES:
+            run.update(state="unknown", color=CANCELLED, details=run["details"].partition(", ")[0])
         error = run["text"]
         if len(error) > ERROR_LENGTH:
             error = error[:ERROR_LENGTH] + "…"
