@@ -95,7 +95,7 @@ def run_lab(arguments: Sequence[str], browser: bool, cluster: str) -> NoReturn:
     command = [
         sys.executable,
         "-m",
-        "jupyterlab",
+        "rustray_jupyter.lab",
         "--ServerApp.answer_yes=True",
         "--log-level=ERROR",
         f"--LabApp.default_url=/{first_page()}",

@@ -1,0 +1,24 @@
+"""Runs JupyterLab for `jupyter rustray start --lab`, which hides its log.
+
+Jupyter then prints its address only if it has generated the token. Only the server knows which port was free.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from jupyterlab.labapp import LabApp
+
+
+class LabWithAddress(LabApp):
+    @classmethod
+    def initialize_server(cls, argv: list[str] | None = None) -> Any:
+        server = LabApp.initialize_server(argv)
+        identity = server.identity_provider
+        if not (identity.token and identity.token_generated):
+            print(f"JupyterLab is at:\n    {server.display_url}", flush=True)  # it hides the user's own token
+        return server
+
+
+if __name__ == "__main__":
+    LabWithAddress.launch_instance()
