@@ -1,4 +1,4 @@
-"""Measures the loops of `plain_loops.py`: as they are, below `%%remote --map`, and rewritten by hand for joblib.
+"""Measures the loops of `plain_loops.py` and `ordinary_loops.py`: as they are, below `%%remote --map`, and with joblib.
 
     python -m benchmarks.added_line --pairs 3 [image_sum groupby ...]
 
@@ -20,11 +20,13 @@ from pathlib import Path
 import psutil
 from jupyter_client.blocking.client import BlockingKernelClient
 from jupyter_client.manager import start_new_kernel
+from ordinary_loops import ORDINARY_LOOPS
 from plain_loops import LOOPS, SETUP
 from remote_cell import run
 from rows import ROWS
 from systems import WORKERS, wait_until_idle
 
+ALL_LOOPS = LOOPS | ORDINARY_LOOPS
 SAMPLING_SHARE = 0.03
 """Measuring the memory takes at most this share of one core."""
 WARM_UP = {
@@ -32,6 +34,7 @@ WARM_UP = {
     "rustray": "%%remote --map\nfor _number in range(WORKERS): warm_up()",
     "loky": "list(each(lambda _number: warm_up(), range(WORKERS)))",
 }
+WARM_UP["usual_loky"] = WARM_UP["loky"]
 FORGET = """
 for _name in set(globals()) - {0} - {{"_name"}}:
     del globals()[_name]
@@ -39,7 +42,8 @@ gc.collect()
 ctypes.CDLL(None).malloc_trim(0)
 """
 COMPARE = """
-np.testing.assert_allclose(results["loky"], results["plain"], rtol=1e-4)
+for values in results.values():
+    np.testing.assert_allclose(values, results["plain"], rtol=1e-4)
 # The number of BLAS threads changes the rounding.
 np.testing.assert_allclose(results["rustray"], results["plain"], rtol=1e-6 if {name!r} == "blas" else 0)
 """
@@ -80,13 +84,20 @@ def printing_peak(key: str, side: str) -> Iterator[None]:
 
 
 def measure(client: BlockingKernelClient, name: str, sides: list[str]) -> None:
-    loop = LOOPS[name]
+    loop = ALL_LOOPS[name]
     plain = textwrap.dedent(loop.plain).strip()
-    cells = {"plain": plain, "rustray": f"%%remote --map\n{plain}", "loky": textwrap.dedent(loop.joblib)}
+    cells = {
+        "plain": plain,
+        "rustray": f"%%remote --map\n{plain}",
+        "loky": textwrap.dedent(loop.joblib),
+        "usual_loky": textwrap.dedent(loop.usual_joblib),
+    }
     run(client, f"{textwrap.dedent(loop.setup)}\nresults = {{}}\nof_loop = {{*globals(), 'of_loop'}}")
     memory_key = f"line_{name}_memory"
     has_memory_row = any(row.key == memory_key for row in ROWS)
     for side in sides:
+        if not cells[side]:
+            continue
         run(client, WARM_UP[side])
         with printing_peak(memory_key, side) if has_memory_row else contextlib.nullcontext():
             print(f"line_{name}", side, run(client, cells[side]), flush=True)
@@ -117,7 +128,7 @@ def run_round(names: list[str], sides: list[str]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="*", default=list(LOOPS), help=" ".join(LOOPS))
+    parser.add_argument("names", nargs="*", default=list(LOOPS), help=" ".join(ALL_LOOPS))
     parser.add_argument("--pairs", type=int, default=3)
     arguments = parser.parse_args()
     sides = list(WARM_UP)

@@ -8,20 +8,27 @@ from rows import ITERATIONS_US
 
 
 class Loop(NamedTuple):
-    """The code that creates the data, the loop, the same work for joblib, and an expression for their result."""
+    """The code that creates the data, the loop, the same work for joblib, and an expression for their result.
+
+    `joblib` is tuned by hand. `usual_joblib` has one call for each input, and no options. It may be "".
+    """
 
     setup: str
     plain: str
     joblib: str
     result: str
+    usual_joblib: str = ""
 
 
 SETUP = '''
 import ctypes, gc, itertools, math, time, timeit
 import joblib, numba, numpy as np, pandas as pd
+import scipy.integrate, scipy.ndimage, sklearn.datasets, sklearn.ensemble, sklearn.model_selection
+from joblib import Parallel, delayed
+from pathlib import Path
 
 def warm_up():
-    import numba, numpy.random, pandas
+    import numba, numpy.random, pandas, scipy.integrate, scipy.ndimage, sklearn.ensemble
     time.sleep(0.3)
 
 def each(function, inputs, **options):

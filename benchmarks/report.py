@@ -113,7 +113,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   the same code with joblib in eight equal batches. The time includes the card and the table that a cell shows.
 - [added_line.py](added_line.py) runs the loops of [plain_loops.py](plain_loops.py) as they are, and with the line
   `%%remote --map`. For joblib, each loop is rewritten by hand, mostly into one block for each worker. The workers have
-  done their imports, and the plain loop's BLAS may use all cores.
+  done their imports, and the plain loop's BLAS may use all cores. The loops of [ordinary_loops.py](ordinary_loops.py)
+  also run with joblib as people write it: `Parallel(2)(delayed(f)(x) for x in xs)`. They may be measured with PyArrow.
 - [wide_loops.py](wide_loops.py) runs the loops of [wide_cells.py](wide_cells.py) with 16 workers whose iterations
   mostly sleep. Its figures for 16 and 64 cores are estimates. `Pool` is forked in the cell, and runs in every round
   only for the product of fits. The plain loop runs once.
@@ -273,17 +274,18 @@ def results_page(results: Results) -> str:
 
 
 def readme_table(results: Results) -> str:
-    """Show loops as they are, with the added line, and with joblib. The largest gain comes first."""
-    rows = _measured(results, [row for row in ROWS if row.key in IN_README])
-    pairs = {row: median_pair(pairs_with(results, row, "plain")) for row in rows}
+    """Show the times of each loop. They all come from the round with the median gain over the plain loop."""
+    rows = _measured(results, SECTIONS[IN_README])
     lines = []
-    for row in sorted(rows, key=pairs.__getitem__, reverse=True):
-        pair = pairs[row]
-        with_joblib = median_pair(pairs_with(results, row, "loky"))
+    for row in rows:
+        pairs = pairs_with(results, row, "plain")
+        median = median_pair(pairs)
+        number = pairs.index(median)
+        times = {side: _value(row, _samples(results, row, side)[number]) for side in row.sides}
         title = row.title.removeprefix("a loop that ")
-        times = [_value(row, pair.theirs), _value(row, pair.ours)]
-        lines.append([title, *times, _times(pair.ratio), _times(with_joblib.ratio)])
-    header = ["a loop that", "plain", "with the line", "against plain", "against joblib"]
+        gain = _times(median.ratio)
+        lines.append([title, times["plain"], times["rustray"], gain, times["usual_loky"], times["loky"]])
+    header = ["a loop that", "plain", "with the line", "gain", "joblib", "tuned joblib"]
     return f"{table(header, lines)}\n{conditions(results, rows)}"
 
 

@@ -12,6 +12,7 @@ SIDES = {
     "one_core": "one core",
     "plain": "the plain loop",
     "loky": "joblib",
+    "usual_loky": "joblib as people write it",
     "pool": "`Pool`",
     "dask": "Dask",
     "ray": "Ray",
@@ -31,6 +32,7 @@ PROGRAMS = {
     "primes": "example_programs primes",
     "code": "user_code",
     "line": "added_line",
+    "readme": "added_line bootstrap csv_files spots ode forests small_groups short_texts",
     "wide": "wide_loops",
     "wide_shapes": "wide_loops even rising falling mostly_done nested",
     "typical_files": "typical_maps typical_files",
@@ -132,6 +134,10 @@ def _added_line(name: str, title: str, *, reason: str = "") -> Row:
     return Row(f"line_{name}", f"a loop that {title}", "s", "line", "plain loky", reason=reason)
 
 
+def _in_readme(name: str, title: str, *, reason: str = "") -> Row:
+    return Row(f"line_{name}", f"a loop that {title}", "s", "readme", "plain usual_loky loky", reason=reason)
+
+
 WIDE_LOOPS = {
     "5_ms": "8,000 iterations of 5 ms",
     "ode": "384 solutions of `solve_ivp`",
@@ -196,6 +202,7 @@ def _large_values(engine: str) -> list[Row]:
 
 
 TYPICAL = "Typical map cells: the CPU time of all processes"
+IN_README = "Five ordinary loops, and two with very short iterations"
 ADDED_LINE = "Plain loops with one added line"
 SLEEPING = "Loops with 16 workers and sleeping iterations"
 AT_16 = "Estimates for 16 cores"
@@ -213,20 +220,19 @@ estimate gives each process its own core. It ignores waiting, an uneven end, and
     AT_64: "**These speed-ups are estimated in the same way,** from the same runs with 16 workers.\n",
 }
 ITERATIONS_US = 30, 100, 1000
-IN_README = (
-    "line_uneven",
-    "line_iterrows",
-    "line_groupby",
-    "line_grid",
-    "line_image_sum",
-    "line_big_dict",
-    "line_numba",
-    "line_generator",
-)
 WITH_MEAN = TYPICAL, ADDED_LINE, AT_16, AT_64
 """The page also has the geometric mean of each of these sections."""
 # fmt: off
 SECTIONS = {
+    IN_README: [
+        _in_readme("forests", "cross-validates 4 random forests"),
+        _in_readme("ode", "solves 8 differential equations"),
+        _in_readme("spots", "counts the spots in 24 images"),
+        _in_readme("csv_files", "summarizes 80 CSV files"),
+        _in_readme("bootstrap", "resamples a median 240 times"),
+        _in_readme("small_groups", "fits 700 small groups of a table", reason=KEYS),
+        _in_readme("short_texts", "scores 30,000 short texts", reason=KEYS),
+    ],
     ADDED_LINE: [
         _added_line("image_sum", "adds up 1,500 images of 2 MB", reason=SENDS_ARRAYS),
         _added_line("histogram", "adds up 12,000 histograms of 80 kB", reason=SENDS_ARRAYS),

@@ -67,9 +67,9 @@ def test_sleeps_and_estimates_are_named_and_stay_out_of_the_readme(report: Modul
 
 
 def test_the_readme_shows_both_rivals_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
-    samples = {"rustray": [1, 4], "loky": [8, 8], "plain": [3, 2]}
-    results = {"line_grid": measured(samples)}
-    assert "numbers | 2 s | 4 s | 0.5x | 2x |" in report.readme_table(results)
+    samples = {"rustray": [1, 4], "usual_loky": [7, 9], "loky": [6, 8], "plain": [3, 2]}
+    results = {"line_forests": measured(samples)}
+    assert "forests | 2 s | 4 s | 0.5x | 9 s | 8 s |" in report.readme_table(results)
 
 
 @pytest.mark.slow
