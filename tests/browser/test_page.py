@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, Route, WebSocket, WebSocketRoute, expect
 
+import rustray
 from rustray import clusters
 from rustray.clusters import Cluster
+from tests.support import Gate
 
 from .lab import Lab
 from .sidebar import seen
@@ -106,3 +111,23 @@ def test_page_shows_that_it_waits_for_data(lab: Lab, page: Page, cluster: Cluste
     expect(panels.get_by_role("status")).to_contain_text("paged")
     silent = False
     expect(panels).to_have_attribute("data-rustray-state", "live")
+
+
+def test_page_shows_no_running_run_after_its_cluster_has_gone(
+    lab: Lab, page: Page, cluster: Cluster, tmp_path: Path
+) -> None:
+    gate = Gate(tmp_path / "gate")
+    page.goto(f"{lab.url}rustray/dashboard/runs?cluster=paged&token={lab.token}")
+    row = page.locator(".rustray-row")
+    rustray.init(cluster.address)
+    try:
+        rustray.map(lambda _: gate.wait(), [1], block=False, progress=False)
+        expect(row).to_contain_text("1 running")
+        for process in cluster.processes:
+            if process.role == "head":  # it must not report the end of the run
+                os.kill(process.pid, signal.SIGKILL)
+        cluster.stop()
+        expect(row).to_contain_text("unknown")
+        expect(row).not_to_contain_text("running")
+    finally:
+        rustray.shutdown()

@@ -117,10 +117,10 @@ NOTES_OF_THE_DAY = {
     "AttributeError for data/run_1.csv",
     "To compute only the rest, run it again with --resume. You may edit the code first.",
     "Nothing is written into means. To write the results of the 2 finished iterations: %rustray get fits",
-    "Resumed 2 values from the run of TIME. An earlier version of the code computed 2 of them.",
+    "Resumed from the run of TIME. The code has changed since.",
     "This is the cluster of the previous kernel. To get its results: %rustray attach",
     "rustray: From the cache: computed on TIME, in TIME.",
-    "Only the computed elements show their prints and figures.",
+    "Only the computed iterations show their prints and figures.",
     "Disconnected. This notebook's cluster has stopped.",
 }
 """All that RustRay shows besides counts. Each line must change what the user does, or name a value's origin."""

@@ -6,13 +6,13 @@ import { Poll } from '@lumino/polling';
 import { Widget } from '@lumino/widgets';
 import { rustrayIcon } from './icon';
 import { IRunActions } from './runs';
-import { hasElements, IRun, RustRayServer } from './server';
+import { hasElements, IRun, nounOf, RustRayServer } from './server';
 
 const INTERVAL_MS = 2000;
 
 const CONSEQUENCES = {
   cell: 'This interrupts its code.',
-  map: 'This interrupts its running elements. The finished results stay.',
+  map: 'This interrupts its running code. The finished results stay.',
   workspace: 'This ends its processes and drops its variables.',
   actor: 'This ends its process and drops its state.'
 };
@@ -34,7 +34,7 @@ export function runActions(shell: JupyterFrontEnd.IShell, server: RustRayServer,
     stopRun: async (cluster, run) => {
       const label = hasElements(run) ? 'Stop' : 'Close';
       const { button } = await showDialog({
-        title: `${label} the ${run.kind} ${run.name} of ${run.notebook}?`,
+        title: `${label} the ${nounOf(run)} ${run.name} of ${run.notebook}?`,
         body: consequence(run),
         buttons: [Dialog.cancelButton(), Dialog.warnButton({ label })]
       });

@@ -4,7 +4,7 @@ import { UseSignal } from '@jupyterlab/ui-components';
 import { Poll } from '@lumino/polling';
 import { Signal } from '@lumino/signaling';
 import * as React from 'react';
-import { hasElements, IRun, RustRayServer, SAVED } from './server';
+import { hasElements, IRun, nounOf, RustRayServer, SAVED } from './server';
 
 const INTERVAL_MS = 1500;
 const SAVED_INTERVAL_MS = 3000;
@@ -140,7 +140,7 @@ function shortList(attempts: IRun[]): IRun[] {
 function Row({ run, cluster, actions }: { run: IRun; cluster: string; actions: IRunActions }): JSX.Element {
   const action = hasElements(run) ? 'Stop' : 'Close';
   const started = new Date(run.started * 1000).toLocaleString(undefined, DATE_FORMAT);
-  const origin = [run.kind, run.notebook, started].filter(Boolean).join(' · ');
+  const origin = [nounOf(run), run.notebook, started].filter(Boolean).join(' · ');
   const tooltip = [run.first_line, origin, run.state_text, run.summary, run.error, 'Click for details'];
   return (
     <li className="rr-Run" data-state={run.state}>
@@ -153,6 +153,7 @@ function Row({ run, cluster, actions }: { run: IRun; cluster: string; actions: I
           <span className="rr-Run-dot" style={{ background: run.colour }} aria-hidden="true" />
           {run.name}
         </span>
+        {run.is_loop && run.first_line && <span className="rr-Run-loop">{run.first_line}</span>}
         {run.state === 'running' && run.kind === 'map' && run.total !== null && (
           <progress className="rr-Run-bar" max={run.total} value={run.done + run.failed} />
         )}
@@ -161,7 +162,7 @@ function Row({ run, cluster, actions }: { run: IRun; cluster: string; actions: I
       {run.is_active && cluster !== SAVED && (
         <button
           className="rr-Button rr-mod-stop"
-          aria-label={`${action} the ${run.kind} ${run.name}`}
+          aria-label={`${action} the ${nounOf(run)} ${run.name}`}
           onClick={() => actions.stopRun(cluster, run)}
         >
           {action}

@@ -60,6 +60,8 @@ export interface IRun {
   notebook: string;
   /** The first line of a cell without a name, or "". */
   first_line: string;
+  /** Whether the map is a plain `for` loop. */
+  is_loop: boolean;
   state: string;
   started: number;
   /** The elements of a map. Their total may be unknown. */
@@ -80,6 +82,11 @@ export interface IRun {
 
 export function hasElements(run: IRun): boolean {
   return run.kind === 'cell' || run.kind === 'map';
+}
+
+/** Return the noun with which messages name a run. */
+export function nounOf(run: IRun): string {
+  return run.is_loop ? 'loop' : run.kind;
 }
 
 export interface ICardState {

@@ -1,6 +1,6 @@
 """The line about what a run has used."""
 
-from rustray._base.model.runs import RunUsage
+from rustray._base.model.runs import MAP_WORDS, RunUsage, RunWords
 from rustray._base.text import byte_size, counted, short_duration
 
 USAGE_AFTER_S = 60.0
@@ -9,20 +9,30 @@ NOTABLE_S = 1.0
 _UNITS = (("hours", 3600), ("minutes", 60), ("seconds", 1))
 
 
-def usage_lines(usage: RunUsage | None, seconds: float) -> list[str]:
+def usage_lines(usage: RunUsage | None, seconds: float, words: RunWords = MAP_WORDS) -> list[str]:
     """Return the line with `usage_text` and `element_times` for a run of this duration. A short run has none."""
     if usage is None or seconds < USAGE_AFTER_S:
         return []
-    return list(filter(None, ["; ".join(filter(None, [usage_text(usage), *element_times(usage)]))]))
+    return list(filter(None, ["; ".join(filter(None, [usage_text(usage), *element_times(usage, words)]))]))
 
 
-def element_times(usage: RunUsage) -> list[str]:
+def element_times(usage: RunUsage, words: RunWords) -> list[str]:
     """Return a line such as "time of an element: usually 52 min, at most 2 h (run_013.csv)", unless all were quick."""
     if usage.longest_s < NOTABLE_S:
         return []
     source = f" ({usage.longest_input})" if usage.longest_input else ""
     usual, longest = short_duration(usage.usual_s), short_duration(usage.longest_s)
-    return [f"time of an element: usually {usual}, at most {longest}{source}"]
+    return [f"time of an {words.element}: usually {usual}, at most {longest}{source}"]
+
+
+def work_text(usage: RunUsage | None) -> str:
+    """Return a text such as "for 47 s of work on 8 workers", or "".
+
+    It gives no speed-up, because an iteration may be slower beside others than in the plain loop.
+    """
+    if usage is None or not usage.workers:
+        return ""
+    return f"for {short_duration(usage.work_s)} of work on {counted(usage.workers, 'worker')}"
 
 
 def usage_text(usage: RunUsage) -> str:

@@ -6,7 +6,7 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rustray._base.errors import UnsupportedError
 from rustray._runtime.client.records import Task
@@ -33,6 +33,12 @@ class Stopped:
     killed: int = 0
     left: int = 0
     functions: tuple[str, ...] = ()
+
+    def with_total(self, total: int) -> Stopped:
+        """Return numbers that add up to `total`. An interrupted task may have finished, and then does not count."""
+        others = max(0, total - self.killed - self.left)
+        interrupted = min(self.interrupted, others)
+        return replace(self, dropped=others - interrupted, interrupted=interrupted)
 
     def counts(self) -> list[str]:
         """Return texts such as ["3 not started", "2 interrupted"]. The tasks that are `left` come last."""

@@ -219,7 +219,7 @@ class WorkerShortage(Generic[C]):
         self._is_reported = True
         return (
             f"max_concurrency is {plan.concurrency:,}, but the cluster's CPUs and other resources allow only "
-            f"{self._most:,} at a time. If the elements wait for a service, map an `async def` function. It can "
+            f"{self._most:,} at a time. If the code waits for a service, use an `async def` function. It can "
             "call blocking code with `await asyncio.to_thread(function, x)`."
         )
 

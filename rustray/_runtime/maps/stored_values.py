@@ -21,7 +21,7 @@ def naming_saved_run(saved_id: str) -> Iterator[None]:
     except RustRayError as error:
         if saved_id:
             error.add_note(
-                "The server has saved the values of this map. If its cluster has stopped, connect to it again, "
+                "The server has saved the values of this run. If its cluster has stopped, connect to it again, "
                 f'and load them with rustray.runs("{saved_id}")[0].results'
             )
         raise

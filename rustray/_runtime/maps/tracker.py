@@ -97,6 +97,7 @@ class RunTracker:
         self.needs_inputs = False
         self.usage = RunUsage()
         self._times = Counter[float]()  # the number of elements by their seconds, with three digits
+        self._workers: set[str] = set()
         self._session = session
         self._layout = request.layout
         self._program = request.program
@@ -145,11 +146,17 @@ class RunTracker:
             usage = usage._replace(peak_input=source()[:LINE_CHARS])
         self.usage = self.usage.plus(usage)
 
+    def add_worker(self, worker: str) -> None:
+        if worker not in self._workers:
+            self._workers.add(worker)
+            self.usage = self.usage._replace(workers=len(self._workers))
+
     def add_times(self, seconds: Sequence[float], source: Callable[[int], str]) -> None:
         """Add the times of some finished elements. `source` returns the name of the input with this offset."""
         longest_s = max(seconds, default=math.nan)
         if math.isnan(longest_s):  # no worker has measured them
             return
+        self.usage = self.usage._replace(work_s=self.usage.work_s + sum(seconds))
         self._times[float(f"{longest_s:.3g}")] += 1
         if others := len(seconds) - 1:  # only quick elements share a batch, so their mean is enough
             self._times[float(f"{(sum(seconds) - longest_s) / others:.1g}")] += others
@@ -252,6 +259,7 @@ class RunTracker:
             workspace=self._workspace,
             usage=self.usage,
             first_line=self._layout.first_line,
+            is_loop=bool(self._layout.loop),
         )
         return run, details
 

@@ -99,7 +99,7 @@ def test_the_project_is_the_git_repository(
     assert rustray.map(lambda path: path.exists(), iter(paths)) == [True, False] * 3
     printed = capsys.readouterr().err
     assert printed.index(f"Syncing the project {project}.") < printed.index("Sending")
-    assert printed.count("The inputs of the map name files") == 1
+    assert printed.count("The inputs name files") == 1
     for text in "23":
         Path("../data/x.csv").write_text(text)
         run("[Path('../figures/a').write_text(path.read_text()) for path in Path('../data').glob('x*')]")
@@ -111,7 +111,7 @@ def test_the_project_is_the_git_repository(
         run("open('../data/raw.csv')")
     Path("../.rustrayignore").write_text("!/data/raw.csv")
     assert all(rustray.map(lambda path: path.exists(), paths))
-    assert "The inputs of the map" not in capsys.readouterr().err
+    assert "The inputs name files" not in capsys.readouterr().err
     Path("../.rustrayignore").unlink()
     assert not run("os.path.exists('../data/raw.csv')")
     os.chdir("../data")
@@ -449,7 +449,7 @@ def test_a_shared_folder_is_used_itself(
     assert run("os.getcwd()") == str(tmp_path)
     Path("token.txt").touch()
     assert rustray.map(os.path.exists, ["token.txt"]) == [True]
-    assert "The inputs of the map" not in capsys.readouterr().err
+    assert "The inputs name files" not in capsys.readouterr().err
     assert set(current().requests.query(ListActorNames(FILE_SERVER_PREFIX))) <= set(file_servers)
 
 

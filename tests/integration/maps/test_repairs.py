@@ -139,7 +139,7 @@ def test_a_file_that_has_lost_its_rows() -> None:
     with pytest.raises(ResumeError, match=r'table.csv.* is shorter.*"force" does not restore the rows'):
         sweep("6 // add(x)", setup=setup)
     os.remove("table.csv")
-    assert "have appended, is missing" in notes(sweep("6 // add(x)", setup=setup, resume="force"))
+    assert "has appended, is missing" in notes(sweep("6 // add(x)", setup=setup, resume="force"))
 
 
 def test_new_inputs_at_the_start_of_a_long_list_wait_for_the_check(monkeypatch: pytest.MonkeyPatch) -> None:

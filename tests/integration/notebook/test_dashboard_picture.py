@@ -42,8 +42,12 @@ def test_only_the_newest_view_follows_the_work(notebook: Notebook, tmp_path: Pat
     notebook.wait_until(lambda: "1 of 1 done" in picture(newest))
     assert "watched" not in picture(older) and "renewed" not in picture(older)
 
+    notebook.make_gate(tmp_path / "closed")
+    notebook.run("endless = rustray.map(lambda _: gate.wait(), [1], block=False)")
+    notebook.wait_until(lambda: "1 running" in picture(newest))
     notebook.run("%rustray shutdown")
     notebook.wait_until(lambda: "no longer connected" in picture(newest))
+    assert "running" not in picture(newest)
     assert "1 of 1 done" in picture(newest)
     notebook.run(INIT)
     notebook.wait_until(lambda: "No runs yet" in picture(newest))

@@ -155,6 +155,22 @@ def test_the_cluster_keeps_running_when_lab_stops(tmp_path: Path) -> None:
     jupyter_rustray("stop")
 
 
+def test_lab_prints_its_address_with_the_token_of_the_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pytest.importorskip("jupyterlab")
+    monkeypatch.setenv("JUPYTER_TOKEN", "secret")
+    process = start("start", "--num-cpus", "1", "--lab", "--no-browser", folder=tmp_path)
+    try:
+        assert process.stdout is not None
+        address = next(line for line in process.stdout if re.search(r"http://\S+:\d+/lab", line))
+        assert "secret" not in address
+    finally:
+        process.kill()
+        process.communicate()
+    jupyter_rustray("stop")
+
+
 def test_lab_opens_the_quickstart_in_a_clone(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     app = pytest.importorskip("rustray_jupyter.app")
     monkeypatch.chdir(ROOT)

@@ -54,7 +54,7 @@ def test_force_keeps_the_values_if_the_repair_collects_the_bad_inputs(notebook: 
     fixed = f"{head}    try:\n        ratios.append(1 / x)\n    except ZeroDivisionError:\n        failed.append(x)"
     shown = notebook.run(f"%%remote --map {name} --resume\n{fixed}")
     assert "use --resume force" in shown.error + shown.text["stderr"]
-    assert "Resumed 2 values" in notebook.run(f"%%remote --map {name} --resume force\n{fixed}").card
+    assert "done, 2 kept" in notebook.run(f"%%remote --map {name} --resume force\n{fixed}").card
     assert notebook.run("ratios, failed").value == "([1.0, 0.25], [0])"
 
 
@@ -85,7 +85,7 @@ def test_the_files_of_saved_iterations_are_compared_with_ordered_lines(
             notebook, cell, line=f"%%remote --map --name last {options}", setup=f"folder = '{tmp_path}'"
         )
         assert "2.npy, but other iterations" in shown.text["stderr"]
-    assert "Resumed 3 values" in shown.card
+    assert "done, 3 from the earlier run" in shown.card
 
 
 @also_over_ssh("notebook")

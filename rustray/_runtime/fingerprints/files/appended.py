@@ -35,7 +35,7 @@ def lost_rows(stamps: Stamps, present: Stamps) -> str:
         use, path = entry
         if use is not Use.APPENDED or before == NO_ROWS or entry not in present:
             continue
-        subject = f"{path}, to which elements have appended,"
+        subject = f"{path}, to which the code has appended,"
         if before == IGNORED:  # `loading` saves no size
             if not is_disposable(path):
                 return f"{subject} may be shorter now"

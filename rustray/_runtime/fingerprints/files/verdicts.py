@@ -273,4 +273,4 @@ def _possibly(verdict: Verdict, is_inferred: bool) -> Verdict:
     """Weaken a change to a doubt, for a file that the elements only may have read."""
     if verdict is SAME:
         return SAME
-    return Verdict(State.IN_DOUBT, f"{verdict.cause}, and elements may have read it", is_inferred)
+    return Verdict(State.IN_DOUBT, f"{verdict.cause}, and the code may have read it", is_inferred)

@@ -44,9 +44,9 @@ SEARCH_SHARE = 200
 SEARCH_BURST = 5
 """This many searches may follow the first one without a pause. A few maps in a row are not yet a loop."""
 COPIES = (
-    "The inputs of this map are also inside {0}, but each element gets a separate copy of its input. A change of the "
-    "input does not reach {0}, and `is` gives False. If that matters, map over indexes or keys, and look up each part "
-    "in the {1}."
+    "The inputs are also inside {0}, but a worker gets a separate copy of each input. A change of the "
+    "input does not reach {0}, and `is` gives False. If that matters, iterate over indexes or keys, and look up "
+    "each part in the {1}."
 )
 
 

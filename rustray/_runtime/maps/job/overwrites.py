@@ -10,7 +10,7 @@ from collections.abc import Iterable
 MAX_FILES = 100_000
 """The most paths to remember. Beyond it, the record starts again, so that its memory stays bounded."""
 NOTE = (
-    "Elements in different workers have replaced the file {}, so some of their writes may be lost. Give each element "
+    "Different workers have replaced the file {}, so some of their writes may be lost. Give each input "
     "its own file, or its own chunks of a Zarr array. Or return the values, and write them in your program."
 )
 

@@ -157,9 +157,7 @@ def _name_earlier_runs(session: Session, notebook: str, *, is_ssh: bool) -> None
         if not waiting.is_received:
             runs[waiting.run.id] = f"{waiting.run.name} ({waiting.run.state})"
     if runs:
-        print(
-            f"Earlier cells and maps of this notebook: {', '.join(runs.values())}. To get them: %rustray attach"
-        )
+        print(f"Earlier runs of this notebook: {', '.join(runs.values())}. To get them: %rustray attach")
 
 
 def _link_dashboard() -> None:

@@ -141,7 +141,8 @@ class RunInfo:
 
     def __repr__(self) -> str:
         run = self._view.run
-        return f"<{run.kind} {run.name} of {run.notebook}: {', '.join(filter(None, [state_text(run), summary(run)]))}>"
+        progress = ", ".join(filter(None, [state_text(run), summary(run)]))
+        return f"<{run.words.run} {run.name} of {run.notebook}: {progress}>"
 
     def _repr_html_(self) -> str:
         return self._view._repr_html_()
@@ -241,7 +242,7 @@ class RunList:
         """Return the active run with this name or id, or None. Raises OptionError if there are several."""
         active = [run for run in self.named(name) if run.is_active and run.kind in kinds]
         if len(active) > 1:
-            choices = ", ".join(f"{run.id[:ID_DIGITS]} ({run.kind} of {run.notebook})" for run in active)
+            choices = ", ".join(f"{run.id[:ID_DIGITS]} ({run.words.run} of {run.notebook})" for run in active)
             raise OptionError(f"Several runs have the name {name!r}. Give an id: {choices}.")
         return next(iter(active), None)
 

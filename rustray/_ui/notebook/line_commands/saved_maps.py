@@ -18,7 +18,7 @@ from rustray._storage.durable.runs import RunStore, StoredRun, read_all
 from rustray._ui.notebook.line_commands.run_list import ended_elements, load_in_store
 from rustray._ui.notebook.variables.named_cells import CELLS, named_cells
 
-WHAT_IS_KEPT = "A successful map keeps all its values only with --resume or resume=True"
+WHAT_IS_KEPT = "A successful run keeps all its values only with --resume or resume=True"
 
 
 def assign_followed(name: str, space: dict[str, Any]) -> MapState | None:
@@ -53,7 +53,7 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
     state = ended_elements(access(partial(load_in_store, stored)))
     state.set_run_id(run.id)
     if not state.done:
-        reasons = missing_values(run, state.done) or "it has no elements"
+        reasons = missing_values(run, state.done) or "it has no inputs"
         raise OptionError(
             f"%rustray get: the run of {run.name} from {clock(run.started)} has no saved values: {reasons}."
         )

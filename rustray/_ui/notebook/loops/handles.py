@@ -28,6 +28,6 @@ def advising_on_handles() -> Iterator[None]:
         advice = FOR_VARIABLE
         if "DirEntry" in error.reason:
             advice = FOR_SCANDIR
-        elif problem.startswith("element "):
+        elif problem.startswith("input "):
             advice = FOR_INPUT
         raise OptionError(f"%%remote --map cannot send {problem}{advice}") from None

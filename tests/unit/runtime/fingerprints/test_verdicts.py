@@ -57,7 +57,7 @@ def test_a_file_that_was_surely_used(before: bytes, now: bytes, expected: Verdic
 )
 def test_a_file_that_was_perhaps_used(manifest: Manifest) -> None:
     assert judge(manifest, now=b"old") is SAME
-    assert judge(manifest)[:2] == (State.IN_DOUBT, "a has changed, and elements may have read it")
+    assert judge(manifest)[:2] == (State.IN_DOUBT, "a has changed, and the code may have read it")
     assert judge(manifest, Evidence({(Use.READ, "own"): b"old"})) == Verdict(State.CHANGED, "own has changed")
 
 

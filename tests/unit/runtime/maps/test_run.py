@@ -158,7 +158,7 @@ def test_a_loop_reads_few_inputs_ahead_and_frees_them(
     run.run()
     assert run.state.done == 100
     assert owner.most_waiting <= 20
-    assert owner.last_label == "element 99"
+    assert owner.last_label == "iteration 99"
     assert (run.state.inputs[99] is texts[99]) is (container is list)
 
 

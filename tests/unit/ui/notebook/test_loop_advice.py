@@ -66,8 +66,8 @@ def test_other_runs_get_no_advice_on_cpus(change: dict[str, Any]) -> None:
 
 
 def test_a_handle_as_an_input_gets_advice_for_loops() -> None:
-    with pytest.raises(OptionError, match=r"element 0 of cell_1: .* Loop over paths"), advising_on_handles():
-        serialize(threading.Lock(), "element 0 of cell_1")
+    with pytest.raises(OptionError, match=r"input 0 of cell_1: .* Loop over paths"), advising_on_handles():
+        serialize(threading.Lock(), "input 0 of cell_1")
 
 
 def test_the_advice_for_a_special_object_stays() -> None:

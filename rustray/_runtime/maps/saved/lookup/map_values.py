@@ -245,7 +245,10 @@ class SavedMapValues:
     def _note_resumed(self) -> None:
         """Report the resumed values, once their number is known. For an iterator, that is at the end of the map."""
         if self._resumed.count:
-            self._lookup.note(self._resumed.note(has_script_died=self._earlier.runs.has_used_orphan))
+            note = self._resumed.note(
+                has_script_died=self._earlier.runs.has_used_orphan, is_cell=self._lookup.state.layout.is_cell
+            )
+            self._lookup.note(note)
             self._resumed.clear()
 
     def _pieces(self, origin: Origin, records: dict[int, SavedElement], inputs: ChunkInputs) -> list[Piece]:

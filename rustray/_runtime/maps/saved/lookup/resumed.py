@@ -37,15 +37,21 @@ class ResumedValues:
         self.starts.clear()
         self.overridden.clear()
 
-    def note(self, *, has_script_died: bool) -> str:
+    def note(self, *, has_script_died: bool, is_cell: bool) -> str:
+        """Return the note. A cell always has a card, whose first line has the counts already."""
         source = f"the run of {clock(min(self.starts))}"
         if len(self.starts) > 1:
             source = f"{len(self.starts):,} runs since {clock(min(self.starts))}"
         if has_script_died:
             source += ", because that run of the script did not end normally"
-        note = f"Resumed {counted(self.count, 'value')} from {source}."
-        if self.from_earlier_code:
-            note += f" An earlier version of the code computed {self.from_earlier_code:,} of them."
+        if is_cell:
+            note = f"Resumed from {source}."
+            if self.from_earlier_code:
+                note += " The code has changed since."
+        else:
+            note = f"Resumed {counted(self.count, 'value')} from {source}."
+            if self.from_earlier_code:
+                note += f" An earlier version of the code computed {self.from_earlier_code:,} of them."
         if self.overridden:
             note += f' "force" has kept values although {listed(list(self.overridden))}.'
         return note

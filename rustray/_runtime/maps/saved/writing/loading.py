@@ -78,7 +78,9 @@ def load_run(stored: StoredRun) -> LoadedRun:
     saved = sum(len(piece.indices) for piece in pieces)
     missing_note = ""
     if saved < run.done + run.failed and status is not Status.RUNNING:
-        missing_note = f"Only {saved:,} of its {run.done + run.failed:,} ended elements are on the disk."
+        missing_note = (
+            f"Only {saved:,} of its {run.done + run.failed:,} ended {run.words.element}s are on the disk."
+        )
         notes.append(missing_note)
         status = Status.STOPPED
     if run.state == "lost":

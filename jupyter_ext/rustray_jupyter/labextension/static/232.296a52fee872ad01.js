@@ -368,6 +368,7 @@
   border-radius: 50%;
 }
 
+.rr-Run-loop,
 .rr-Run-line {
   overflow: hidden;
   text-overflow: ellipsis;

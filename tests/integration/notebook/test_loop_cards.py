@@ -1,0 +1,80 @@
+"""What the card of a loop and its entry in the list of runs show."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.loops import run_fresh
+from tests.support.notebook import Notebook
+
+SQUARES = "ys = []\nfor x in {}:\n    ys.append(x * x)"
+
+
+def listed(notebook: Notebook, name: str, expected: str) -> str:
+    """Return the details of a run, as a reloaded card has them, once they contain the expected text."""
+    command = f"%rustray runs {name}"
+    notebook.wait_until(lambda: expected in (notebook.run(command).value or ""))
+    return notebook.run(command).value or ""
+
+
+def test_a_finished_loop_shows_its_work_and_needs_no_get(notebook: Notebook) -> None:
+    card = run_fresh(notebook, SQUARES.format("[3]"), line="%%remote --map --name one --resume").card
+    work = re.search(r"done after .*(, for [\d.]+ m?s of work on 1 worker)\b", card)
+    assert work, card
+    details = listed(notebook, "one", work[1])
+    assert "\nLoop" in details
+    assert "To fetch" not in details
+
+
+@pytest.mark.parametrize(
+    ("inputs", "title"),
+    [
+        ("range(2)", "for x in range(2)"),
+        ("tqdm(range(2), desc=f'{1 + 1} squares')", "2 squares"),
+        ("tqdm(range(2), 'squares')", "squares"),
+        ("trange(2, desc='squares')", "squares"),
+        ("trange(2, desc=None)", "for x in trange(2, desc=None)"),
+    ],
+)
+def test_the_title_of_a_loop_without_a_name(notebook: Notebook, inputs: str, title: str) -> None:
+    cell = f"{SQUARES.format(inputs)}\n    assert x"  # a quick success is not listed
+    name = run_fresh(notebook, cell, setup="from tqdm import tqdm, trange").card.partition(":")[0]
+    assert title in listed(notebook, name, "failed").splitlines()
+
+
+def test_a_failed_write_is_not_done(notebook: Notebook) -> None:
+    cell = "for i in range(12):\n    ys[i] = i * i"
+    shown = run_fresh(notebook, cell, line="%%remote --map --name short", setup="ys = [0] * 11")
+    assert shown.kind == "IndexError"
+    assert shown.card.startswith("short: 12 of 12 ran, but not all are written")
+    listed(notebook, "short", "12 of 12 ran, but not all are written")
+
+
+def test_the_counts_and_the_bar_of_a_stopped_loop(notebook: Notebook, tmp_path: Path) -> None:
+    run_fresh(notebook, "table = pd.DataFrame({'x': range(50_000)})", line="")
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run("def wait(x):\n    return x < 3 or gate.wait()")
+    cell = notebook.start(
+        "%%remote --map --name long\nys = []\nfor row in table.itertuples():\n    ys.append(wait(row.x))"
+    )
+    gate.wait_for_waiters()
+    notebook.interrupt()
+    shown = notebook.finish(cell)
+    card = re.match(r"long: (\d) of 50,000 done, ([\d,]+) stopped", shown.card)
+    error = re.search(r"The loop long was stopped. Unfinished iterations: (.*)", shown.error)
+    assert card and error, shown
+    unfinished = sum(map(int, re.findall(r"\d+", error[1].replace(",", ""))))
+    assert int(card[1]) + unfinished == 50_000
+    assert card[2] == f"{unfinished:,}"
+    assert "width:100.0%" not in "".join(shown.html.values())
+    listed(notebook, "long", f"of 50,000 done, {unfinished:,} stopped")
+
+
+def test_the_help_leads_to_the_loop(notebook: Notebook) -> None:
+    assert "Did you mean '--map'?" in notebook.run("%%remote map\npass").text["stderr"]
+    text = notebook.run("%%remote --help\npass").text["stdout"]
+    assert "`for` loop" in text.split("\n\n")[1]
+    assert text.index("\nloops:") < text.index("\nresults:")
