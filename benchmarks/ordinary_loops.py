@@ -28,7 +28,7 @@ ORDINARY_LOOPS = {
         "resampled_median",
         "range(240)",
         setup="""
-            incomes = np.random.default_rng(0).lognormal(size=400_000)
+            incomes = np.random.default_rng(0).lognormal(size=200_000)
             def resampled_median(seed):
                 return np.median(np.random.default_rng(seed).choice(incomes, len(incomes)))""",
     ),
@@ -48,7 +48,7 @@ ORDINARY_LOOPS = {
         "count_spots",
         "images",
         setup="""
-            images = list(np.random.default_rng(0).random((24, 450, 450), np.float32))
+            images = list(np.random.default_rng(0).random((24, 360, 360), np.float32))
             def count_spots(image):
                 return scipy.ndimage.label(scipy.ndimage.median_filter(image, 5) > 0.7)[1]""",
     ),
@@ -60,7 +60,7 @@ ORDINARY_LOOPS = {
             def amplitude(damping):
                 def oscillator(t, y):
                     return y[1], damping * (1 - y[0] ** 2) * y[1] - y[0]
-                return scipy.integrate.solve_ivp(oscillator, (0, 400), [1, 0], rtol=1e-6).y[0].max()""",
+                return scipy.integrate.solve_ivp(oscillator, (0, 250), [1, 0], rtol=1e-6).y[0].max()""",
     ),
     "forests": _appending(
         "accuracy",
@@ -68,7 +68,7 @@ ORDINARY_LOOPS = {
         setup="""
             X, y = sklearn.datasets.load_digits(return_X_y=True)
             def accuracy(depth):
-                forest = sklearn.ensemble.RandomForestClassifier(50, max_depth=depth, random_state=0)
+                forest = sklearn.ensemble.RandomForestClassifier(30, max_depth=depth, random_state=0)
                 return sklearn.model_selection.cross_val_score(forest, X, y).mean()""",
     ),
     "small_groups": LOOPS["groupby"]._replace(

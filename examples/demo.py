@@ -104,7 +104,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Run a notebook and print what its cells print.")
     parser.add_argument("notebook", type=Path, nargs="?", default=QUICKSTART)
     parser.add_argument(
-        "--timeout", type=int, default=300, help="maximum run time of a cell in seconds (default 300)"
+        "--timeout", type=int, help="maximum run time of a cell in seconds (default: no limit)"
     )
     args = parser.parse_args()
     if not args.notebook.is_file():
@@ -134,7 +134,7 @@ def main() -> int:
         status = 1
     except KeyboardInterrupt:
         status = 130
-    if left := processes_left(mark, timeout=10):
+    if left := processes_left(mark, timeout=60):
         for process in left:
             write(f"\nleft running: {process.pid} {process.name()}\n")
             process.kill()

@@ -132,7 +132,7 @@ class Panels {
 
   setState(state, text) {
     this.element.dataset.rustrayState = state;
-    this.all.get("runs")?.setOutdated(state !== "live");
+    for (const name of ["runs", "tasks"]) this.all.get(name)?.setOutdated(state !== "live");
     setText(this.status, text);
     this.updateAlerts();
   }

@@ -25,8 +25,9 @@ function timeLabels(seconds) {
   return labels;
 }
 
-// Returns the table of runs for a page that gets no new data. An active run keeps only its first count.
-function outdatedRuns(table) {
+// Returns the table of runs or tasks for a page that gets no new data. An active run keeps only its first count.
+function outdated(table) {
+  if (!table.rows) return { ...table, values: {} };
   const isActive = table.rows.state.map((state) => ACTIVE_STATES.includes(state));
   const state = table.rows.state.map((text, row) => (isActive[row] ? "unknown" : text));
   const details = table.rows.details.map((text, row) => (isActive[row] ? text.split(", ")[0] : text));
@@ -36,7 +37,7 @@ function outdatedRuns(table) {
 class Panel {
   drawing; // the promise of `draw`
   list; // created with the first rows
-  isOutdated = false; // only the panel of the runs uses it
+  isOutdated = false;
 
   constructor(item, options) {
     this.item = item;
@@ -164,7 +165,7 @@ class Panel {
   render() {
     if (!this.table || !this.isDrawn || this.element.hidden || this.isPaused) return;
     let table = this.charts.size ? this.showSpan() : this.table;
-    if (this.isOutdated) table = outdatedRuns(table);
+    if (this.isOutdated) table = outdated(table);
     const { values, dots, legend, note, set, ...columns } = table;
     this.setValues(rowsOf(values), rowsOf(dots));
     showRows(this.legend, rowsOf(legend), (row) => make("span", { "data-label": row.label }, swatch(row), row.label));

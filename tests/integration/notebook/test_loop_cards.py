@@ -40,7 +40,7 @@ def test_a_finished_loop_shows_its_work_and_needs_no_get(notebook: Notebook) -> 
     ],
 )
 def test_the_title_of_a_loop_without_a_name(notebook: Notebook, inputs: str, title: str) -> None:
-    cell = f"{SQUARES.format(inputs)}\n    assert x"  # a quick success is not listed
+    cell = f"{SQUARES.format(inputs)}\n    assert x"  # a failed run is always listed
     name = run_fresh(notebook, cell, setup="from tqdm import tqdm, trange").card.partition(":")[0]
     assert title in listed(notebook, name, "failed").splitlines()
 
