@@ -29,7 +29,7 @@ from pathlib import Path
 
 def warm_up():
     import numba, numpy.random, pandas, scipy.integrate, scipy.ndimage, sklearn.ensemble
-    time.sleep(0.3)
+    time.sleep(0.1)
 
 def each(function, inputs, **options):
     return joblib.Parallel(WORKERS, return_as="generator", **options)(map(joblib.delayed(function), inputs))

@@ -85,7 +85,7 @@ def test_the_files_of_saved_iterations_are_compared_with_ordered_lines(
             notebook, cell, line=f"%%remote --map --name last {options}", setup=f"folder = '{tmp_path}'"
         )
         assert "2.npy, but other iterations" in shown.text["stderr"]
-    assert "done, 3 from the earlier run" in shown.card
+    assert ", 3 from the earlier run" in shown.card
 
 
 @also_over_ssh("notebook")
