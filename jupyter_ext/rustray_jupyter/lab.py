@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from jupyterlab.labapp import LabApp
+from jupyterlab.labapp import LabApp  # type: ignore[import-untyped]
 
 
-class LabWithAddress(LabApp):
+class LabWithAddress(LabApp):  # type: ignore[misc]
     @classmethod
     def initialize_server(cls, argv: list[str] | None = None) -> Any:
         server = LabApp.initialize_server(argv)
