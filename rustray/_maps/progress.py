@@ -6,11 +6,12 @@ import statistics
 
 from rustray._base.advice import is_hidden
 from rustray._base.text import counted, duration, rate_text, short_duration, state_and_time, time_left
+from rustray._base.text.usage import work_text
 from rustray._maps.failures import MAX_NAMED, CardLine
 from rustray._maps.records import Advice, Origin, Refusal, RunningElement, Status
 from rustray._maps.state import MISSING, MapState
 from rustray._runtime.api.progress import SLOW_FACTOR, SLOW_S
-from rustray._runtime.console.bars import task_counts
+from rustray._runtime.console.bars import task_counts, unwritten_counts
 from rustray._runtime.console.cells import running_cell
 
 MAX_NOTES = 5
@@ -24,6 +25,8 @@ def summary(state: MapState) -> str:
     parts = task_counts(state.total, state.done, len(state.errors))
     if state.total is None:
         parts[0] += " done"
+    elif state.layout.loop and state.problem is not None and state.done == state.total:
+        parts[0] = unwritten_counts(state.done)
     reused = [
         f"{state.counts[origin]:,} {origin.value}"
         for origin in (Origin.CACHE, Origin.RESUMED, Origin.EARLIER)
@@ -51,7 +54,9 @@ def timing(state: MapState) -> str:
     """Return the second line of the card, such as "running for 7.0 s, 6/s, 4 at a time"."""
     report = state.report
     parts = [state_and_time(state.run_state, state.elapsed_s)]
-    if computed := state.counts[Origin.COMPUTED]:
+    if state.layout.loop and state.is_success and (work := work_text(report.usage)):
+        parts.append(work)
+    elif computed := state.counts[Origin.COMPUTED]:
         parts.append(rate_text(computed / state.elapsed_s))
     if report.batches:
         parts.append(f"{report.batches:,} at a time")

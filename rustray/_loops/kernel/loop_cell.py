@@ -80,6 +80,8 @@ class CellElements(NamedTuple):
         For the card: the `for` line of a plain loop, and further sentences.
     seeds
         Only a plain loop has them, unless it has `--seed` or repeats one iteration.
+    description
+        See `LoopInputs`.
     """
 
     code: CellCode
@@ -90,6 +92,7 @@ class CellElements(NamedTuple):
     line: str = ""
     notes: Sequence[str] = ()
     seeds: NotebookSeeds | None = None
+    description: str = ""
 
 
 @dataclasses.dataclass
@@ -269,6 +272,7 @@ class LoopCell:
             ),
             loop.line,
             list(self._notes(loop, plan)),
+            description=inputs.description,
         )
 
     def _effects(
