@@ -64,7 +64,7 @@ def test_failed_runs_resume_and_the_cache_misses(archive: Path, tmp_path: Path) 
 
 
 def test_a_run_before_0_8_stays_and_names_the_version_that_reads_it(tmp_path: Path) -> None:
-    with upgraded(ARCHIVES[0], tmp_path) as (notebook, cells):
+    with upgraded(ARCHIVES[0].with_stem("0.8.0"), tmp_path) as (notebook, cells):
         for file in tmp_path.glob("runs/*/*/state"):
             state = json.loads(file.read_text())
             del state["layout"]["loop"], state["layout"]["collected"]  # as 0.7 wrote it
