@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 import tempfile
 from pathlib import Path
 
@@ -73,7 +72,7 @@ def main() -> None:
         os.environ.update(
             JUPYTER_RUNTIME_DIR=runtime, RUSTRAY_RUNTIME_DIR=runtime, RUSTRAY_DATA_DIR=f"{folder}/rustray"
         )
-        with running_lab(Path(folder), Path(sys.executable), command) as lab, running_browser() as browser:
+        with running_lab(Path(folder), command=command) as lab, running_browser() as browser:
             page = browser.new_page(viewport={"width": 1500, "height": 790}, device_scale_factor=1.5)
             start_loop(lab, page)
             page.screenshot(path=PICTURE)

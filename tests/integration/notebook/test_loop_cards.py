@@ -20,13 +20,18 @@ def listed(notebook: Notebook, name: str, expected: str) -> str:
     return notebook.run(command).value or ""
 
 
-def test_a_finished_loop_shows_its_work_and_needs_no_get(notebook: Notebook) -> None:
-    card = run_fresh(notebook, SQUARES.format("[3]"), line="%%remote --map --name one --resume").card
+def test_a_finished_loop_shows_its_work(notebook: Notebook) -> None:
+    card = run_fresh(notebook, SQUARES.format("[3]"), line="%%remote --map --name one").card
     work = re.search(r"done after .*(, for [\d.]+ m?s of work on 1 worker)\b", card)
     assert work, card
-    details = listed(notebook, "one", work[1])
-    assert "\nLoop" in details
-    assert "To fetch" not in details
+    assert "\nLoop" in listed(notebook, "one", work[1])
+
+
+def test_only_an_unwritten_loop_needs_get(notebook: Notebook) -> None:
+    run_fresh(notebook, SQUARES.format("[3]"), line="%%remote --map -b --name later")
+    listed(notebook, "later", "To fetch")
+    assert notebook.run("%rustray get later\nys").value == "[9]"
+    notebook.wait_until(lambda: "To fetch" not in listed(notebook, "later", "done"))
 
 
 @pytest.mark.parametrize(
