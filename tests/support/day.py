@@ -164,7 +164,7 @@ class Day:
         succeed(notebook, "prefix = 'run'")
         failed = notebook.run(LOOP.format("", ""))
         assert failed.kind == "MapError" and "3 of 4 done, 1 failed" in failed.card, failed
-        assert printed(notebook, "rates, labels") == "[] {}\n"
+        assert printed(notebook, "rates, labels") == "[-0.5, -1.0] {5: 'run-5', 6: 'run-6'}\n"
         resumed = succeed(notebook, LOOP.format(" --resume", " or 1"))
         assert "3 kept from before the code changed, 1 computed" in resumed.card, resumed
         read = succeed(notebook, "%%remote\nprint(rates, *labels.values())")
@@ -174,7 +174,7 @@ class Day:
         succeed(notebook, PROJECT)
         failed = notebook.run(SEARCH.format("", ""))
         assert failed.kind == "MapError" and "4 of 5 done, 1 failed" in failed.card, failed
-        assert printed(notebook, "best, os.path.getsize('../scores.txt')") == "-9 0\n"
+        assert printed(notebook, "open('../scores.txt').read()") == "5 6 \n"
         resumed = succeed(notebook, SEARCH.format(" --resume", " or 9"))
         assert "4 kept from before the code changed, 1 computed" in resumed.card, resumed
         assert printed(notebook, "best") == plain_python("descend(2.5, 1)")
