@@ -19,7 +19,8 @@ FROM_WORKERS = "[(1, True), (4, True)]"
 
 @contextlib.contextmanager
 def patched(notebook: Notebook, name: str, value: object) -> Iterator[None]:
-    notebook.run(f"from unittest import mock\nmock.patch('rustray._loops.{name}', {value}).start()")
+    patch = f"from unittest import mock\nmock.patch('rustray._loops.kernel.{name}', {value}).start()"
+    assert not notebook.run(patch).error
     try:
         yield
     finally:
