@@ -32,13 +32,15 @@ for n in [2, 1, 0]:
     a[n] = u
     u += 1
     total += y
-    rows.append(("old", y))
+    row = "old", y
+    rows.append(row)
 """,
     "ordered": """%%remote --map --name ordered --resume
 rows, best = [], 0
 for n in [2, 1, 0]:
     y = 6 // n
-    rows.append(("old", y))
+    row = "old", y
+    rows.append(row)
     if y > best:
         best = y
 """,
@@ -47,7 +49,8 @@ rows, a, best = [], np.zeros(3), 0
 for n in [2, 1, 0]:
     y = 6 // n
     a[n] = y
-    rows.append(("old", y))
+    row = "old", y
+    rows.append(row)
     if y > best:
         best = y
 """,
