@@ -20,7 +20,7 @@ from rustray._runtime.project.repositories import Repositories
 
 _CREDENTIALS = re.compile(
     r"""\.env(\..*)? | .*\.(env|pem|key|p12|pfx|ppk|jks|keystore|keytab|kdbx?|ovpn|tfstate|tfvars)
-    | id_(rsa|dsa|ecdsa|ed25519).* | (kaggle|auth)\.json | kubeconfig | rclone\.conf | cookies\.txt
+    | id_(rsa|dsa|ecdsa|ed25519).* | (kaggle|auth)\.json | kubeconfig | rclone\.conf | cookies\.txt | stored_tokens
     | (.*[^a-z])?(credentials?|secrets?|passwords?|(api|access|private)[ _-]?keys?|service[ _-]?account)([^a-z].*)?
     | (.*[^a-z])?(token|key)(\.(txt|json|pickle|ya?ml))?""",
     re.VERBOSE | re.IGNORECASE,

@@ -569,6 +569,15 @@ def test_files_arrive_through_the_users_link(cluster: Cluster, project: Path, tm
     assert not list(project.glob("*.from-*"))
 
 
+def test_a_replaced_link_leaves_its_old_target(cluster: Cluster, project: Path) -> None:
+    Path("first").write_text("1")
+    Path("latest").symlink_to("first")
+    rustray.init(cluster.address)
+    run("Path('second').write_text('2'), os.remove('latest'), os.symlink('second', 'latest')")
+    assert Path("first").read_text() == "1"
+    assert [path.read_text() for path in project.glob("latest.from-*")] == ["2"]
+
+
 def test_an_absolute_path_into_the_project_gets_one_note(
     cluster: Cluster, project: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

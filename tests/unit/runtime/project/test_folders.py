@@ -67,6 +67,7 @@ def test_a_home_is_not_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 def test_a_credential_travels_only_by_its_own_name(tmp_path: Path) -> None:
     secret = ["kaggle.json", "a/client_secret_1.json", "a/Passwords.kdbx", "a/.env", "secrets/db", "hf_token"]
     secret += ["kaggle (1).json", "kaggle-Copy1.json", "a.key.old", "My Passwords 2.xlsx", "openai_key.txt"]
+    secret += ["huggingface/stored_tokens"]
     plain = [
         "keys.csv",
         "b.pem",

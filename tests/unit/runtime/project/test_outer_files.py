@@ -371,3 +371,36 @@ def test_the_advice_for_a_link_lets_its_files_arrive(project: Project, link: str
     ((line, file),) = re.findall(r"'(.*)' to (.*)\.", link_advice(path, *context))
     Path(file).write_text(line)
     assert may_write(path, *context)
+
+
+def package_root(folder: Path, name: str) -> folders.Root:
+    return folders.Root(str(folder), name, (*folders.CODE, *folders.PRIVATE))
+
+
+def test_an_ignored_folder_sends_only_its_code_after_an_import(project: Project) -> None:
+    project.git("init")
+    project.create(".gitignore", text="data/\nlibs/\n*.csv")
+    project.create("data/loader.py", "data/raw/cohort.txt", "libs/installed/table.csv")
+    project.modules = [package_root(project.top, "data"), package_root(project.top / "libs", "installed")]
+    assert project.sent() == {"data/loader.py", "libs/installed/table.csv"}
+
+
+def test_an_ignored_working_directory_keeps_the_other_lines(project: Project) -> None:
+    project.git("init")
+    project.create(".gitignore", text="notebooks/\n*.xlsx")
+    project.create("notebooks/pay.xlsx", "notebooks/a.csv")
+    assert project.sent() == {"notebooks/a.csv"}
+
+
+@pytest.mark.parametrize("has_git", [False, True])
+def test_the_list_of_the_root_only_excludes_in_the_working_directory(project: Project, has_git: bool) -> None:
+    if has_git:
+        project.git("init")
+    project.create(".rustrayignore", text="/*\n!data/\nnotebooks/interviews/\n*.sav")
+    project.create("notebooks/.gitignore", text="data/")
+    project.create("notebooks/interviews/1", "notebooks/a.sav", "notebooks/data/a", "notebooks/b")
+    project.create("env/site-packages/own/sample.sav")
+    project.modules = [package_root(project.top / "env/site-packages", "own")]
+    assert project.sent() == {"notebooks/b", "env/site-packages/own/sample.sav"}
+    project.create("notebooks/.rustrayignore", text="!a.sav")
+    assert "notebooks/a.sav" in project.sent()
