@@ -42,6 +42,16 @@ class Comprehension(NamedTuple):
         """The variables of the loop whose objects plainly become a part of the result, as `m` in `(m, score(m))`."""
         return list(map(input_name, _kept_names(self.expression)))
 
+    @property
+    def selection(self) -> str:
+        """The clauses that decide which items exist, as in "... for x in ... if x > 0".
+
+        A saved row has passed the old filter. So resume must notice its edit, unlike a repair of the item.
+        """
+        first, *rest = self.expression.generators
+        any_inputs = ast.comprehension(first.target, ast.Constant(...), first.ifs, first.is_async)
+        return ast.unparse(ast.ListComp(ast.Constant(...), [any_inputs, *rest]))[1:-1]
+
 
 def _kept_names(node: ast.AST) -> Iterator[str]:
     if isinstance(node, ast.Name):

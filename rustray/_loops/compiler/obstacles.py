@@ -110,7 +110,16 @@ class Obstacle:
             return ""
         for test in _membership_tests([statement.test], self._cause.names):
             item = ast.unparse(loop.target)
-            key = ast.unparse(self._with_definitions(test.left))
+            defined = self._with_definitions(test.left)
+            key = ast.unparse(defined)
+            # The `for` line would read such a variable from the notebook, where an earlier run may have left it.
+            unknown = {name.id for name in names_in(defined)} & self._scope.own
+            if unknown := unknown.difference(name.id for name in names_in(loop.target)):
+                return (
+                    f"Remove the test in line {test.lineno}. Above the loop, make a list of the inputs whose key is "
+                    f"missing, without repeats. Each input needs {quoted(sorted(unknown))} too, so join inner loops "
+                    "with itertools.product. Then let one `for` line read this list."
+                )
             inputs = ast.unparse(loop.iter)
             if key == item:
                 inputs = f"dict.fromkeys({inputs})"
@@ -181,7 +190,8 @@ class Obstacle:
             is_empty = isinstance(value, Sized) and not hasattr(value, "shape") and len(value) == 0
             if hasattr(value, "copy") and not (is_immutable(value) or is_empty):
                 return (
-                    f"If the call must not see these changes, let it read a copy, such as old = {name}.copy() above "
+                    "If the call needs a result of an earlier iteration, this loop cannot run in parallel. "
+                    f"If it must not see these changes, let it read a copy, such as old = {name}.copy() above "
                     "the loop. If it needs a value of its own iteration, keep that value in a variable."
                 )
         return ""

@@ -245,6 +245,8 @@ class Planner:
                 case _:
                     lines.update(range(statement.lineno, (statement.end_lineno or 0) + 1))
         plan = _plan(self._effects, fission, statements, results, rules, has_value=False)
+        if comprehension := self._loop.comprehension:
+            plan = plan._replace(write_lines=(*plan.write_lines, comprehension.selection))
         return plan._replace(
             growing=plan.growing.union(self._inputs.inductions),
             ordered_lines=tuple(sorted(lines)),

@@ -86,6 +86,11 @@ def replay_run(state: MapState, space: dict[str, Any], name: str) -> None:
     raise_refusal(state)
     if state.report.written > state.written:  # an earlier kernel has written early
         raise OptionError(str(state.problem))
+    if not state.done and not is_complete(state):
+        raise OptionError(
+            f"%rustray get: {name} has no finished iteration, so there is nothing to write. To use the values of an "
+            "earlier run, run its cell with --resume."
+        )
     replay = _replay_of(state, space)
     try:
         _replay_rest(state, space, name)

@@ -37,6 +37,7 @@ from rustray._loops.compiler.plan import InputRules
 from rustray._loops.compiler.scope import UNKNOWN, names_used_by
 from rustray._loops.compiler.syntax import key_expressions, names_in, refusal
 from rustray._loops.kernel.ordered import LateRefusal
+from rustray._loops.kernel.unaliased import is_progress_bar
 from rustray._loops.read_only import ReadOnlyVariables
 from rustray._loops.shared_parts import Parts, can_collect, is_array, is_immutable, parts_in
 from rustray._loops.worker.aliases import compares_by_identity
@@ -121,6 +122,8 @@ class LoopInputs:
         The input that was read last.
     description
         The `desc` of a progress bar in the `for` line, or "".
+    bars
+        The bars that exist already, as for `for x in bar`. The replay advances them, because inputs are read ahead.
     """
 
     def __init__(
@@ -153,6 +156,7 @@ class LoopInputs:
         self._kept: list[dict[str, object]] = []
         self.live: list[LiveIterable] = []
         self.description = ""
+        self.bars: list[Any] = []
         iterable, self._length = self._evaluate(loop.iter, loop.target)
         if inductions:
             numbers = [itertools.count(induction.start, induction.step) for induction in inductions]
@@ -271,7 +275,7 @@ class LoopInputs:
                     if _is_range_with_bar(called):
                         self._read_description(node.keywords)
                         return self._leaf(node, target, range(*map(self._run, node.args)))
-                    if _is_progress_bar(called):
+                    if _is_iterable_with_bar(called):
                         iterable, length = self._evaluate(first, target)
                         self._read_description(node.keywords, positional=rest)
                         total = [keyword.value for keyword in node.keywords if keyword.arg == "total"]
@@ -311,6 +315,10 @@ class LoopInputs:
             self._from_containers.update(name.id for name in names_in(target))
 
     def _leaf(self, node: ast.expr, target: ast.expr, value: Any) -> tuple[Iterable[object], int | None]:
+        if isinstance(node, ast.Name) and _without_bar(value) is not value:
+            self.bars.append(value)
+            iterable, length = self._leaf(node, target, value.iterable)
+            return iterable, value.total if length is None else length
         if isinstance(value, range):
             return value, len(value)
         are_groups = type(value).__name__.endswith("GroupBy")
@@ -365,7 +373,7 @@ class LoopInputs:
         """Return the variables that an expression reads, also through its functions."""
         search = ReadSearch(self._space, {})
         search.add_names(names_used_by(node))
-        return {name: self._space[name] for name in search.names if name in self._space}
+        return {name: _without_bar(self._space[name]) for name in search.names if name in self._space}
 
     def _written_in(self, node: ast.expr) -> list[str]:
         """Return the variables whose writes an expression may see."""
@@ -418,6 +426,12 @@ class LoopInputs:
             yield _without_outputs(value) if self.outputs else value
 
 
+def _without_bar(value: object) -> object:
+    """Return the iterable of a progress bar, or else the value itself."""
+    iterable = getattr(value, "iterable", None) if is_progress_bar(value) else None
+    return value if iterable is None else iterable
+
+
 def _without_outputs(value: Any) -> object:
     """Leave out axes and open files, which only the ordered lines use. The `for` line can still unpack the rest."""
     if type(value) is tuple:
@@ -459,5 +473,5 @@ def _is_range_with_bar(function: object) -> bool:
     return package_of(function) == "tqdm" and getattr(function, "__name__", "").endswith("range")
 
 
-def _is_progress_bar(function: object) -> bool:
+def _is_iterable_with_bar(function: object) -> bool:
     return package_of(function) == "tqdm" and "tqdm" in getattr(function, "__name__", "")

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from rustray._base.errors import OptionError
 from rustray._base.model.atoms import ATOMS
 from rustray._loops.read_only import WatchedObject
-from rustray._loops.worker.aliases import ORIGINAL_DEPTH
+from rustray._loops.worker.aliases import ORIGINAL_DEPTH, attributes_of
 from rustray._loops.worker.file_order import LaterUses
 from rustray._loops.worker.guards import EARLIER_ITERATION
 from rustray._loops.worker.snapshots import ChangedLater
@@ -143,8 +143,11 @@ class OrderedLines:
             return self.originals[id(value)]
         if kind is ChangedLater:
             return ChangedLater(*(self.with_originals(state, depth) for state in value))
-        is_container = isinstance(value, dict) or kind in (tuple, frozenset, list, set)
-        if not (is_container and depth and self.originals):
+        if not (depth and self.originals):
+            return value
+        if attributes := attributes_of(value):
+            self.with_originals(attributes, depth)
+        if not (isinstance(value, dict) or kind in (tuple, frozenset, list, set)):
             return value
         old = [*value, *value.values()] if isinstance(value, dict) else list(value)
         new = [part if type(part) in ATOMS else self.with_originals(part, depth - 1) for part in old]

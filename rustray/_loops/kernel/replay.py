@@ -184,6 +184,7 @@ class Replay(PendingWrites):
             files=before.files,
             appended=sorted(self._appended),
             unwritten=self.unwritten,
+            has_failed=self.has_failed,
         )
 
     def postpone(self, rows: LoggedRows, space: dict[str, Any]) -> None:
@@ -272,6 +273,8 @@ class Replay(PendingWrites):
             with self._comparing_files(rows, space, attempt, is_last=is_last), self._forbidding_draws():
                 self._write(rows, space, attempt)
                 if is_last:
+                    for bar in self.inputs.bars if self.inputs else ():
+                        bar.close()
                     attempt.kernel.end()
                     attempt.check()
         except BaseException as error:
@@ -380,6 +383,7 @@ class Replay(PendingWrites):
         show_output = kernel.show_output = self.show_output
         lines = plan.records.lines if plan else {}
         live_inputs = self.inputs.live if self.inputs else []
+        bars = self.inputs.bars if self.inputs else []
 
         @functools.cache
         def writer(text: str) -> tuple[Callable[..., None], int]:
@@ -398,6 +402,8 @@ class Replay(PendingWrites):
             self.written += 1
             if show_output is not None:
                 show_output(index + 1, 0)
+            for bar in bars:
+                bar.update(int(records is not None))
             for live in live_inputs:
                 live.check_next(index)
             # In the second run of a cell, the last iteration may restore the state of the start.

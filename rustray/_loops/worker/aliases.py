@@ -56,6 +56,14 @@ def compares_by_identity(value: object) -> bool:
 _BY_NAME = "numpy.ufunc", "numpy._ArrayFunctionDispatcher"
 
 
+def attributes_of(value: object) -> dict[str, object] | None:
+    """Return the `__dict__` of an ordinary object, or None. Like a container, it may have copies of originals."""
+    if isinstance(value, type | ModuleType | FunctionType):
+        return None
+    attributes = getattr(value, "__dict__", None)
+    return attributes if type(attributes) is dict else None
+
+
 def _keys_in(value: Any) -> Iterator[object]:
     if not isinstance(value, tuple | list | set | frozenset | dict):
         if compares_by_identity(value):
@@ -137,8 +145,12 @@ class EscapedObjects:
         self._keys += [(line, key) for key in _keys_in(value)]
 
     def add_items(self, value: object, depth: int = ORIGINAL_DEPTH) -> None:
-        """Add the objects in a container that may stand for originals."""
-        if depth and isinstance(value, tuple | list | set | frozenset | dict):
+        """Add the objects in a container, or in the attributes of an object, that may stand for originals."""
+        if not depth:
+            return
+        if attributes := attributes_of(value):
+            self.add_items(attributes, depth)
+        if isinstance(value, tuple | list | set | frozenset | dict):
             for item in [*value, *value.values()] if isinstance(value, dict) else value:
                 if type(item) not in ATOMS:
                     self._items.append(item)

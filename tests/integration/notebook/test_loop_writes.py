@@ -51,7 +51,7 @@ def test_a_new_list_has_the_first_iterations_and_get_names_the_gap(notebook: Not
     assert "written the first 3 iterations into ys" in notebook.run(failing(name, cell)).error
     assert notebook.run("ys").value == "[0, 10, 20]"
     shown = notebook.run(f"%rustray get {name}\nys")
-    assert shown.value == "[0, 10, 20, 40, 50]"
+    assert shown.value == "[0, 10, 20, 40, 50]" and "5 of the 6 iterations" in shown.text["stdout"]
     assert "missing: x=3. In a list, later items have moved up." in shown.text["stdout"]
     assert "1 computed" in notebook.run(resumed(name, cell)).card
     assert notebook.run("ys").value == ALL
@@ -167,6 +167,36 @@ def test_resume_never_runs_the_old_line(notebook: Notebook, name: str) -> None:
     assert notebook.run(failing(name, cell.format("x + 1"))).kind == "IndexError"
     refused = notebook.run(resumed(name, cell.format("x"))).error
     assert "`ys[x + 1] = ...` has changed" in refused and "without --resume" in refused
+    assert "--resume force" not in refused
+
+
+def test_force_is_not_advised_for_the_values_of_a_typo(notebook: Notebook, name: str) -> None:
+    cell = "ys = []\nfor x in range(6):\n    y = fit(x, None)\n    ys.{}(y)"
+    assert notebook.run(failing(name, cell.format("apend"))).kind == "AttributeError"
+    refused = notebook.run(resumed(name, cell.format("append"))).error
+    assert "without --resume" in refused and "--resume force" not in refused
+    assert "nothing to write" in notebook.run(f"%rustray get {name}").text["stderr"]
+
+
+def test_resume_notices_another_filter_of_a_comprehension(notebook: Notebook, name: str) -> None:
+    cell = "ys = [fit(x, BAD) for x in range(6){}]\nys"
+    notebook.run(failing(name, cell.format("")))
+    assert "`... for x in ...` has changed" in notebook.run(resumed(name, cell.format(" if x > 3"))).error
+    assert notebook.run(resumed(name, cell.format(""))).value == ALL
+
+
+def test_a_bar_in_a_variable_follows_the_writes(notebook: Notebook, name: str) -> None:
+    cell = """from tqdm import tqdm
+ys, bar = [], tqdm(range(6))
+for x in bar:
+    ys.append(fit(x, BAD))
+    bar.set_description(f"last {x}")"""
+    last_step = notebook.run(failing(name, cell)).text["stderr"].split("\r")[-1]
+    assert last_step.startswith("last 2") and "3/6" in last_step
+    last_step = notebook.run(resumed(name, cell)).text["stderr"].split("\r")[-1]
+    assert last_step.startswith("last 5: 100%")
+    growing = "todo = [1]\nbar = tqdm(todo)\nfor x in bar:\n    if x < 3: todo.append(x + 1 + fit(0, None))"
+    assert "later inputs" in notebook.run(failing(name, growing)).text["stderr"]
 
 
 def test_resume_does_not_mix_two_forms_of_rows(notebook: Notebook, name: str) -> None:

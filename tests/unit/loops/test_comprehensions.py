@@ -81,3 +81,13 @@ def test_private_takes_the_name_that_the_user_has_written() -> None:
     with pytest.raises(OptionError, match=r"its input `tank`.*add --private tank\n"):
         assert_from_workers(cell, setup=SETUP)
     assert_from_workers(cell, setup=SETUP, options="--private tank")
+
+
+@pytest.mark.parametrize("item", ["Agent(market)", "(n, Agent(market))", "Agent([market])"])
+def test_new_objects_share_the_variable_that_they_keep(item: str) -> None:
+    notebook = LocalNotebook("market = {'stock': 9}\nclass Agent:\n    def __init__(self, m): self.m = m")
+    notebook.run_loop(f"agents = [{item} for n in range(3)]")
+    notebook.run_plain(
+        "agents = [a[1] if type(a) is tuple else a for a in agents]\n"
+        "assert all(market is (a.m[0] if type(a.m) is list else a.m) for a in agents)"
+    )

@@ -45,6 +45,20 @@ def test_a_computed_key_is_filtered_in_the_for_line() -> None:
     assert_from_workers(f"{head} key = f'k{{n}}'; out[key] = work(i)", setup=setup, plain=cell)
 
 
+def test_a_key_from_an_inner_loop_is_not_put_into_the_for_line() -> None:
+    cell = "for a in [1, 2]:\n    for b in [3, 4]:\n        if (a, b) in out: continue\n        out[a, b] = work(a * b)"
+    setup = "import itertools\nout, b = {(1, 4): 0.5}, 4"
+    message = refusal_of(cell, setup)
+    assert "needs `b` too" in message and "not in out" not in message
+    missing = "[pair for pair in itertools.product([1, 2], [3, 4]) if pair not in out]"
+    assert_from_workers(f"for a, b in {missing}: out[a, b] = work(a * b)", setup=setup, plain=cell)
+
+
+def test_a_recurrence_learns_that_a_copy_does_not_help() -> None:
+    message = refusal_of("for i in range(3): a.append(work(a[i]))", "a = [1]")
+    assert message.index("cannot run in parallel") < message.index("a.copy()")
+
+
 def test_changed_inputs_are_collected_as_copies() -> None:
     setup = "tanks = [Tank(), Tank()]"
     *_, above, first, last = code_in(refusal_of("for tank in tanks: tank.drain()", setup))

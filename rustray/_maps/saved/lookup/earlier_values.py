@@ -28,7 +28,12 @@ from rustray._maps.driver.options import Resume
 from rustray._maps.random_numbers import OTHER_STREAMS
 from rustray._maps.records import Origin
 from rustray._maps.saved.entries import SavedElement
-from rustray._maps.saved.lookup.earlier_writes import WRITES_AGAIN, longer_lists, objections_to_writes
+from rustray._maps.saved.lookup.earlier_writes import (
+    RUNS_OLD_LINE,
+    WRITES_AGAIN,
+    longer_lists,
+    objections_to_writes,
+)
 from rustray._maps.saved.lookup.lookup import Lookup
 from rustray._maps.saved.lookup.resumed import ResumedValues
 from rustray._maps.saved.records import LEFT_OUT, PlannedWrites
@@ -39,6 +44,7 @@ from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.program_identity import PROCESS_ID, this_program
 from rustray._runtime.fingerprints.files.verdicts import SAME, State, Verdict
 from rustray._runtime.fingerprints.values.comparison import (
+    COLLECTED,
     GENERATOR,
     group_of,
     listed,
@@ -249,6 +255,12 @@ class EarlierValues:
         option, force = (
             ("--resume", "--resume force") if self._lookup.is_cell else ("resume", 'resume="force"')
         )
+        has_failed_write = any(source.written and source.written.has_failed for source in sources)
+        if has_failed_write and RUNS_OLD_LINE in objections.values():
+            raise ResumeError(
+                f"{self._lookup.state.layout.name} was not resumed, because its saved values belong to a write that "
+                f"has failed: {listed(list(objections))}. Run the cell once without {option}."
+            )
         advice = "".join(dict.fromkeys(objections.values()))
         problem = "it would add rows twice" if advice == WRITES_AGAIN else "its saved values may be outdated"
         raise ResumeError(
@@ -283,7 +295,9 @@ class EarlierValues:
         verdict = candidate.verdict
         if candidate.edit:
             objections[f"the code has changed ({candidate.edit})"] = ""
-        if verdict.state is State.IN_DOUBT:
+        if verdict.state is State.IN_DOUBT and COLLECTED in verdict.cause:
+            objections[verdict.cause] = RUNS_OLD_LINE
+        elif verdict.state is State.IN_DOUBT:
             objections[verdict.cause] = self._lookup.ignore_advice(
                 "If the values never depend on this", verdict.names
             )

@@ -162,10 +162,7 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
         if part.endswith(_WAS_IGNORED):
             doubts.append(f"the earlier run has ignored {title_of(part)}")
         elif part == COLLECTED:
-            doubts.append(
-                f"{COLLECTED} has changed, or the ordered lines need other values "
-                "(saved iterations would write as the old code did)"
-            )
+            doubts.append(f"{COLLECTED} has changed, or the ordered lines need other values")
         elif NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):
             doubts.append(f"{title_of(part)} cannot be compared")
         elif differs_only_inside(old, new):
