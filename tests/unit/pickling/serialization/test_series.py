@@ -73,6 +73,9 @@ def test_each_pickle_has_the_same_bytes_as_without_a_series() -> None:
         table,
         KeyError(1),
     ]
+    # An earlier test may have imported Dask, which installs tblib. Its first pickle of an exception creates the empty
+    # `__dict__`, and only later pickles contain it.
+    serialize(values)
     series = Series()
     for value in values * 2:
         assert serialize(value, dumps=series.dumps).pickle == serialize(value).pickle
