@@ -185,6 +185,14 @@ def test_resume_notices_another_filter_of_a_comprehension(notebook: Notebook, na
     assert notebook.run(resumed(name, cell.format(""))).value == ALL
 
 
+def test_force_keeps_the_items_of_another_filter(notebook: Notebook, name: str) -> None:
+    cell = "ys = [fit(x, BAD) for x in range(4){}]\nys"
+    notebook.run(failing(name, cell.format("")))
+    shown = notebook.run(resumed(name, cell.format(" if x > 5"), options="force"))
+    assert shown.value == "[0, 10, 20]"
+    assert "has kept values although the line `... for x in ...` has changed" in shown.card
+
+
 def test_a_bar_in_a_variable_follows_the_writes(notebook: Notebook, name: str) -> None:
     cell = """from tqdm import tqdm
 ys, bar = [], tqdm(range(6))
