@@ -157,6 +157,10 @@ class Replay(PendingWrites):
     def has_ordered_lines(self) -> bool:
         return self.plan is not None and bool(self.plan.records.code)
 
+    @property
+    def _bars(self) -> list[Any]:
+        return self.inputs.bars if self.inputs else []
+
     def measuring(self, elapsed_s: float) -> contextlib.AbstractContextManager[None]:
         """Report slow ordered lines in a portion of the replay, which begins `elapsed_s` after the start of the run."""
         if self.plan is None or not self.has_ordered_lines:
@@ -273,7 +277,7 @@ class Replay(PendingWrites):
             with self._comparing_files(rows, space, attempt, is_last=is_last), self._forbidding_draws():
                 self._write(rows, space, attempt)
                 if is_last:
-                    for bar in self.inputs.bars if self.inputs else ():
+                    for bar in self._bars:
                         bar.close()
                     attempt.kernel.end()
                     attempt.check()
@@ -383,7 +387,7 @@ class Replay(PendingWrites):
         show_output = kernel.show_output = self.show_output
         lines = plan.records.lines if plan else {}
         live_inputs = self.inputs.live if self.inputs else []
-        bars = self.inputs.bars if self.inputs else []
+        bars = self._bars
 
         @functools.cache
         def writer(text: str) -> tuple[Callable[..., None], int]:
