@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -12,6 +13,16 @@ import pytest
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline
 from tests.support.clocks import ManualClock
+
+
+@pytest.fixture(autouse=True)
+def remove_traces_of_shells() -> Iterator[None]:
+    """A new IPython shell replaces `__main__`, and adds built-in names. Astropy would then expect a running shell."""
+    main = sys.modules["__main__"]
+    yield
+    sys.modules["__main__"] = main
+    for name in ("__IPYTHON__", "display"):
+        vars(builtins).pop(name, None)
 
 
 @pytest.fixture

@@ -1,3 +1,3 @@
-from tests.support.shells import forget_printed_notes, remove_traces_of_shells
+from tests.support.shells import forget_printed_notes
 
-__all__ = ["forget_printed_notes", "remove_traces_of_shells"]
+__all__ = ["forget_printed_notes"]
