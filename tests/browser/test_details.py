@@ -26,6 +26,8 @@ ref = nap.remote("run_077.csv")
 rustray.dashboard("workers")"""
 RANGE = "() => Bokeh.documents[0].get_model_by_name('gantt').x_range.start"
 HEIGHT = "() => Bokeh.documents[0].get_model_by_name('gantt').inner_height"
+NO_LONG_PRESS = "() => { Bokeh.require('core/ui_gestures').UIGestures.press_threshold = 3_600_000 }"
+"""Bokeh 3.9 ignores a drag if the mouse first rests for 300 ms with its button down. A busy machine has such pauses."""
 
 
 def click_for_details(panel: Locator, share: float, down: float) -> None:
@@ -75,8 +77,10 @@ def test_details_zoom_and_the_state_of_the_connection(lab: Lab, page: Page) -> N
     box = panel.locator(".rustray-figure").bounding_box()
     assert box is not None
     middle = box["y"] + box["height"] / 2
+    stream.evaluate(NO_LONG_PRESS)
     stream.mouse.move(800, middle)
     stream.mouse.down()
+    stream.wait_for_timeout(400)
     stream.mouse.move(1100, middle, steps=4)
     stream.mouse.up()
     seen(stream, lambda: stream.evaluate(RANGE) > -30)
