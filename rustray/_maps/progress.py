@@ -11,7 +11,7 @@ from rustray._maps.failures import MAX_NAMED, CardLine
 from rustray._maps.records import Advice, Origin, Refusal, RunningElement, Status
 from rustray._maps.state import MISSING, MapState
 from rustray._runtime.api.progress import SLOW_FACTOR, SLOW_S
-from rustray._runtime.console.bars import task_counts, unwritten_counts
+from rustray._runtime.console.bars import task_counts
 from rustray._runtime.console.cells import running_cell
 
 MAX_NOTES = 5
@@ -25,8 +25,8 @@ def summary(state: MapState) -> str:
     parts = task_counts(state.total, state.done, len(state.errors))
     if state.total is None:
         parts[0] += " done"
-    elif state.layout.loop and state.problem is not None and state.done == state.total:
-        parts[0] = unwritten_counts(state.done)
+    elif state.layout.loop and state.problem is not None and state.done:
+        parts[0] = f"{state.done:,} of {state.total:,} ran, but not all are written"
     reused = [
         f"{state.counts[origin]:,} {origin.value}"
         for origin in (Origin.CACHE, Origin.RESUMED, Origin.EARLIER)
@@ -65,7 +65,7 @@ def timing(state: MapState) -> str:
     if state.watched:
         parts.append(f"{counted(len(state.watched), 'file')} watched")
     if state.has_ended and state.saved_s >= 0.1:
-        parts.append(f"saved {short_duration(state.saved_s)}")
+        parts.append(f"saved {short_duration(state.saved_s)} of work")
     return ", ".join(parts)
 
 

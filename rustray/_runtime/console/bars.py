@@ -81,11 +81,6 @@ def task_counts(
     return [amount, *(f"{count:,} {how}" for how, count in others if count)]
 
 
-def unwritten_counts(total: int) -> str:
-    """Return the counts of a loop that has failed in the notebook, although its workers have succeeded."""
-    return f"{total:,} of {total:,} ran, but not all are written"
-
-
 def colour_bar(total: int | None, done: int, failed: int = 0, stopped: int = 0, running: int = 0) -> str:
     """Return a drawing in HTML, or "" if the total is unknown."""
     if total is None:

@@ -55,7 +55,29 @@ def test_a_failed_write_is_not_done(notebook: Notebook) -> None:
     shown = run_fresh(notebook, cell, line="%%remote --map --name short", setup="ys = [0] * 11")
     assert shown.kind == "IndexError"
     assert shown.card.startswith("short: 12 of 12 ran, but not all are written")
-    listed(notebook, "short", "12 of 12 ran, but not all are written")
+    listed(notebook, "short", "12 of 12 ran before the error")
+
+
+def test_a_write_that_fails_while_others_run_is_not_done(notebook: Notebook, tmp_path: Path) -> None:
+    run_fresh(notebook, "def wait(x):\n    return x == 0 or gate.wait()", line="")
+    notebook.make_gate(tmp_path / "gate")
+    shown = notebook.run("%%remote --map --name early\nys = []\nfor i in range(3):\n    ys[i] = wait(i)")
+    assert shown.kind == "IndexError"
+    assert shown.card.startswith("early: 1 of 3 ran, but not all are written, 2 stopped")
+    listed(notebook, "early", "1 of 3 ran before the error, 2 stopped")
+
+
+def test_a_failed_iterator_is_not_a_failed_write(notebook: Notebook) -> None:
+    cell = SQUARES.format("(6 // n for n in [3, 2, 0])")
+    assert run_fresh(notebook, cell, line="%%remote --map --name lazy").kind == "ZeroDivisionError"
+    assert notebook.run("ys").value == "[4, 9]"
+    assert "not all are written" not in listed(notebook, "lazy", "failed")
+
+
+def test_a_failed_iteration_is_not_a_failed_write(notebook: Notebook) -> None:
+    shown = run_fresh(notebook, SQUARES.format("[1, None, 3]"), line="%%remote --map --name gap")
+    assert shown.card.startswith("gap: 2 of 3 done, 1 failed")
+    listed(notebook, "gap", "2 of 3 done, 1 failed")
 
 
 def test_the_counts_and_the_bar_of_a_stopped_loop(notebook: Notebook, tmp_path: Path) -> None:

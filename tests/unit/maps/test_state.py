@@ -100,7 +100,7 @@ def test_the_first_line_has_only_counts():
     finish(state, range(5, 8))
     state.end(Status.DONE)
     assert progress.summary(state) == "8 of 8 done, 5 from the earlier run, 3 computed"
-    assert progress.timing(state) == "done after 12 s, 15/min, saved 5.0 s"
+    assert progress.timing(state) == "done after 12 s, 15/min, saved 5.0 s of work"
 
 
 @pytest.mark.parametrize(("status", "word"), [(Status.STOPPED, "stopped"), (Status.LOST, "lost")])
