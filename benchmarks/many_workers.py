@@ -31,7 +31,7 @@ def printing(seconds):
     return os.getpid()
 """
 CELLS = {
-    "rustray": "%%remote --map 'x in inputs' -o pids\nfunction(x)",
+    "rustray": "%%remote --map -o pids\nfor x in inputs:\n    function(x)",
     "dask": "pids = client.gather(client.map(function, inputs, pure=False))",
 }
 WORK = {"sleep": ("nap", 1.0, 4), "short": ("nap", 0.01, 100), "print": ("printing", 1.0, 3)}

@@ -27,7 +27,7 @@ expected = [embed(number) for number in (0, 0, 1, 2, 3)]
 CELL = {"kernel": "value = embed(0)", "rustray": "%%remote\nvalue = embed(0)"}
 MAP = {
     "kernel": "values = [embed(n) for n in range(4)]",
-    "rustray": "%%remote --map 'n in range(4)' -o values\nembed(n)",
+    "rustray": "%%remote --map -o values\nfor n in range(4):\n    embed(n)",
 }
 CHECK = "torch.testing.assert_close([value, *values], expected, atol=0.001, rtol=0)"
 PAUSE_S = 2.0

@@ -24,7 +24,7 @@ from rustray.testing import Cluster
 NIGHT_S = 8 * 3600
 SETTLE_S = 10.0
 MEASURE_S = 10.0
-MAP = "%%remote -b --map 'n in range(1000)' -o values\ntime.sleep({})\nn"
+MAP = "%%remote -b --map -o values\nfor n in range(1000):\n    time.sleep({})\n    n"
 CELLS = {
     "idle": "pass",
     "cell": "%%remote -b\ntime.sleep(3600)",

@@ -40,7 +40,7 @@ import numpy as np, pandas as pd
 rng = np.random.default_rng(1)
 pd.DataFrame({name: rng.random(1_000_000) for name in "abcdefgh"}).to_pickle("/mnt/table.pkl")
 """
-SETUP_MAP = "%%remote --map 'k in range(4)' -o sums\nsetup.field[k::4].sum() * setup.rate"
+SETUP_MAP = "%%remote --map -o sums\nfor k in range(4):\n    setup.field[k::4].sum() * setup.rate"
 DAY = [
     "import dataclasses, glob, numpy as np, pandas as pd, matplotlib.pyplot as plt\n"
     "from sklearn.ensemble import ExtraTreesRegressor\nrng = np.random.default_rng(0)",
@@ -53,10 +53,11 @@ DAY = [
     "%%remote\nfig, ax = plt.subplots()\nax.plot(df.a, df.b, ',')\nplt.show()",
     "%%remote\ntrain = df.sample(len(df) // 45, random_state=0)\n"
     "model = ExtraTreesRegressor(10, random_state=0).fit(train[['a', 'b', 'c']], train.d)",
-    "%%remote --map 'k in range(4)' -o scores\nrows = df.iloc[k::400]\nmodel.score(rows[['a', 'b', 'c']], rows.d)",
+    "%%remote --map -o scores\nfor k in range(4):\n"
+    "    rows = df.iloc[k::400]\n    model.score(rows[['a', 'b', 'c']], rows.d)",
     "%%remote\nprint('=', model.feature_importances_, list(scores))",
     # The 48 MB of a map are the input of the next cell.
-    "%%remote --map 'k in range(16)' -o frames\nnp.random.default_rng(100 + k).random((375, 1000))",
+    "%%remote --map -o frames\nfor k in range(16):\n    np.random.default_rng(100 + k).random((375, 1000))",
     "%%remote\ncube = np.stack(frames)\nprint('=', cube.std())",
     # The laptop has an array of 24 MB, and 16 MB in small arrays.
     "@dataclasses.dataclass\nclass Setup:\n    rate: float\n    field: np.ndarray\n"
@@ -68,7 +69,7 @@ DAY = [
     SETUP_MAP,
     "%%remote\nprint('=', max(s.max() for s in spectra.values()), list(sums))",
     "%%remote\nprint('=', min(s.min() for s in spectra.values()))",
-    "%%remote --map 's in spectra.values()' -o peaks\ns.argmax()",
+    "%%remote --map -o peaks\nfor s in spectra.values():\n    s.argmax()",
     "%%remote\nnp.save('mean.npy', cube[:4])",
     "print('=', sum(peaks), np.load('mean.npy').sum())",
 ]

@@ -154,7 +154,7 @@ class Notebook(System):
         self.api.run_cell(source).raise_error()
 
     def map_cell(self, body: str, items: Sequence[Any], **variables: object) -> list[Any]:
-        self.run(f"%%remote --map 'x in xs' -o values\n{body}", xs=items, **variables)
+        self.run(f"%%remote --map -o values\nfor x in xs:\n    {body}", xs=items, **variables)
         return list(self.api.user_ns["values"])
 
     def stop(self) -> None:

@@ -28,7 +28,7 @@ def load(rows=5_000_000):
     table["site"] = rng.integers(0, 8, rows)
     return table
 """
-MAP = "%%remote --map 'site in range(8)' -o parts\n"
+MAP = "%%remote --map -o parts\nfor site in range(8):\n    "
 CELLS = [
     ("%%remote\n", "df = load()"),
     ("%%remote\n", "df['x'] = df.a * df.b"),

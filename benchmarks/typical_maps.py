@@ -58,7 +58,8 @@ def define(client: BlockingKernelClient, cell: Cell) -> dict[str, str]:
     *steps, value = cell.body.split("\n")
     function = textwrap.indent("\n".join([*steps, f"return {value}"]), "    ")
     run(client, f"inputs = {cell.inputs}\ndef work(x):\n{function}")
-    sides = {"rustray": f"%%remote --map 'x in inputs' -o ours\n{cell.body}", "loky": JOBLIB}
+    body = textwrap.indent(cell.body, "    ")
+    sides = {"rustray": f"%%remote --map -o ours\nfor x in inputs:\n{body}", "loky": JOBLIB}
     for code in sides.values():
         run(client, code)
     return sides

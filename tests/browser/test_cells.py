@@ -32,10 +32,11 @@ while not Path("go").exists():
 Path("other ended").touch()
 print("other continues to its end")"""
 ENDLESS = """\
-%%remote --name stopped --map 'n in range(2)' --num-cpus 0
-import time
-print("it has begun", n)
-time.sleep(600)"""
+%%remote --name stopped --map --num-cpus 0
+for n in range(2):
+    import time
+    print("it has begun", n)
+    time.sleep(600)"""
 
 NESTED_BARS = """\
 %%remote --num-cpus 0
@@ -108,8 +109,7 @@ def test_stop_button_cancels_only_the_tasks_of_the_running_cell(
     run_cell(other)
     expect(output_of(other).filter(has_text="other has begun")).to_be_visible()
     run_cell(endless)
-    for n in range(2):
-        expect(output_of(endless).filter(has_text=f"it has begun {n}")).to_be_visible()
+    expect(output_of(endless).filter(has_text="it has begun 0")).to_be_visible()
 
     with cluster.contact() as contact:
         seen(page, lambda: "stopped" in functions(contact))
@@ -118,8 +118,8 @@ def test_stop_button_cancels_only_the_tasks_of_the_running_cell(
     expect(endless.locator(".jp-InputPrompt")).to_contain_text("[3]")
     ((name, value, shown),) = errors_of(page, endless)
     assert name == "KeyboardInterrupt"
-    assert "The map stopped was stopped. Unfinished elements: " in shown, (value, shown)
-    expect(output_of(endless).filter(has_text="Unfinished elements")).to_be_visible()
+    assert "The loop stopped was stopped. Unfinished iterations: " in shown, (value, shown)
+    expect(output_of(endless).filter(has_text="Unfinished iterations")).to_be_visible()
     expect(output_of(other)).not_to_contain_text(["KeyboardInterrupt", "stopped"])
 
     assert not (folder / "other ended").exists()

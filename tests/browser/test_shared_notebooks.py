@@ -17,11 +17,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 OPEN = "%load_ext rustray\n%rustray init --num-cpus 1\nimport time\nfrom pathlib import Path"
 MAP = """\
-%%remote --map 'n in range(4)' -o fits
-print("line", n)
-while not Path(f"go{n}").exists():
-    time.sleep(0.05)
-n"""
+%%remote --map -o fits
+for n in range(4):
+    print("line", n)
+    while not Path(f"go{n}").exists():
+        time.sleep(0.05)
+    n
+fits"""
 
 
 @pytest.fixture(scope="module")

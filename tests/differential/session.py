@@ -139,7 +139,9 @@ class Session:
         inputs = self._chance.choice(INPUTS)
         body = self._chance.choice([self._body, "f(x)"])
         cache = self._chance.choice(["", "--cache"])
-        self._compare(f"%%remote --map 'x in {inputs}' -o got {cache}\n{body}", f"[f(x) for x in {inputs}]")
+        self._compare(
+            f"%%remote --map -o got {cache}\nfor x in {inputs}:\n    {body}", f"[f(x) for x in {inputs}]"
+        )
 
     def resume(self) -> None:
         """A map fails for one input. Before the fix, anything but the code may change."""

@@ -20,10 +20,11 @@ from tests.support.notebook import Notebook
 from tests.support.random_cells import LOW_LIMIT
 
 AGAIN = "Connected to the cluster again"
-MAP = """%%remote --map 'n in range(6)' -o {name} --resume
-while n >= 2 and not rustray.kv.exists('{name}', namespace='gates'):
-    time.sleep(0.05)
-n * n"""
+MAP = """%%remote --map -o {name} --resume
+for n in range(6):
+    while n >= 2 and not rustray.kv.exists('{name}', namespace='gates'):
+        time.sleep(0.05)
+    n * n"""
 """Two elements end at once, and the others wait for a key."""
 DEFINITIONS = """
 from rustray.util.executor import Executor

@@ -200,7 +200,9 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
 
 
 def test_the_card_names_an_element_that_hangs(notebook: Notebook) -> None:
-    shown = notebook.run("%%remote --map 'seconds in [3600]' --timeout 0.2\nimport time\ntime.sleep(seconds)")
+    shown = notebook.run(
+        "%%remote --map --timeout 0.2\nfor seconds in [3600]:\n    import time\n    time.sleep(seconds)"
+    )
     assert "seconds=3600" in shown.card and "timed out" in shown.card
 
 
@@ -208,7 +210,7 @@ def test_a_shell_waits_for_the_end_of_a_map(
     notebook: Notebook, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
-    cell = notebook.start("%%remote --map 'n in range(3)' -o night\ngate.wait()\nn")
+    cell = notebook.start("%%remote --map -o night\nfor n in range(3):\n    _ = gate.wait()\n    n")
     eventually(lambda: "night" in rustray_command("runs"))
     wait = runs_command._wait
 
@@ -235,7 +237,7 @@ def test_a_map_continues_when_the_leader_is_killed(
     notebook: Notebook, cluster: Cluster, tmp_path: Path
 ) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
-    cell = notebook.start("%%remote --map 'n in range(6)' -o squares\ngate.wait()\nn * n")
+    cell = notebook.start("%%remote --map -o squares\nfor n in range(6):\n    _ = gate.wait()\n    n * n")
     gate.wait_for_waiters()
     cluster.kill_head(cluster.leader)
     gate.open()

@@ -76,8 +76,8 @@ def test_buffers_of_all_sizes_arrive_in_both_directions(notebook: Notebook, seed
     succeed(notebook, f"sent = {sent}\nexpected = digest(sent + {made})")
     steps = [
         f"%%remote\nboth = sent + {made}\nseen = digest(both)",
-        "%%remote --map 'part in both' -o both\npart",
-        "%%remote --map 'k in range(len(expected))' -o seen\ndigest(both[k])",
+        "%%remote --map -o both\nfor part in both:\n    part",
+        "%%remote --map -o seen\nfor k in range(len(expected)):\n    digest(both[k])",
         "both = rustray.map(lambda k: both[k], range(len(expected)))",
         "both = rustray.get(rustray.remote(lambda value: value).remote(list(both)))",
     ]

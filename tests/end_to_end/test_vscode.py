@@ -82,7 +82,7 @@ def test_running_cells_continue_after_a_restart(notebook: Notebook, tmp_path: Pa
     succeed(notebook, SOLVER)
     runs = tmp_path / "runs"
     notebook.start(
-        f"%%remote --map 'n in range(2)' -o doubled\ntick(Path({str(runs)!r}))\ngate.wait()\n2 * n"
+        f"%%remote --map -o doubled\nfor n in range(2):\n    tick(Path({str(runs)!r}))\n    _ = gate.wait()\n    2 * n"
     )
     gate.wait_for_waiters(2)
 

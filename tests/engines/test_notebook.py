@@ -61,8 +61,9 @@ def test_variables_come_back_or_stay_behind(notebook: Notebook) -> None:
 
 
 def test_a_loop_shows_its_progress(notebook: Notebook) -> None:
-    shown = notebook.run("%%remote --map 'n in range(6)' --name loop -o half\nprint(n)\nhalf = n / 2\nn * n")
-    assert shown.value == "[0, 1, 4, 9, 16, 25]"
+    shown = notebook.run(
+        "%%remote --map --name loop -o half\nfor n in range(6):\n    print(n)\n    half = n / 2"
+    )
     assert shown.card.startswith("loop: 6 of 6 done")
     assert len(shown.text["stdout"].splitlines()) == 6
     assert notebook.run("half").value == "[0.0, 0.5, 1.0, 1.5, 2.0, 2.5]"
@@ -183,7 +184,7 @@ def test_the_stop_button_stops_the_tasks_of_the_cell(
 
 
 def test_the_runs_of_this_kernel_are_listed(notebook: Notebook) -> None:
-    notebook.run("%%remote --name listed --map 'n in range(3)'\nprint('before', n)\n1 / n")
-    assert re.search(r"listed +map +notebook +failed .* 1 failed", notebook.run("%rustray runs").value or "")
+    notebook.run("%%remote --name listed --map\nfor n in range(3):\n    print('before', n)\n    1 / n")
+    assert re.search(r"listed +loop +notebook +failed .* 1 failed", notebook.run("%rustray runs").value or "")
     shown = notebook.run("%rustray runs listed").value or ""
     assert "n=0" in shown and "ZeroDivisionError" in shown and "before 0" in shown

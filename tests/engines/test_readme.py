@@ -69,14 +69,14 @@ def test_the_sweep(notebook: Notebook, tmp_path: Path) -> None:
 
 def test_a_restart_fails_no_element(notebook: Notebook, address: str, tmp_path: Path) -> None:
     gate = Gate(tmp_path / "gate")
-    magic = "%%remote --map 'i in range(3)' -o night --resume"
-    waiting = f"import os, time\nwhile i and not os.path.exists('{gate.path}'):\n    time.sleep(0.1)"
+    magic = "%%remote --map -o night --resume"
+    waiting = f"while i and not os.path.exists('{gate.path}'):\n        time.sleep(0.1)"
     try:
-        shown = notebook.run(f"{magic} -b\n{waiting}\n'old'")
+        shown = notebook.run(f"{magic} -b\nimport os, time\nfor i in range(3):\n    {waiting}\n    'old'")
         notebook.wait_until(lambda: "1 of 3 done" in shown.card)
         notebook.restart()
     finally:
         gate.open()
     value_of(notebook, f"%load_ext rustray\n%rustray init {address}")
     assert value_of(notebook, "rustray.runs('night')[0].failed") == "0"
-    assert "ResumeError" in notebook.run(f"{magic}\n'new'").kind
+    assert "ResumeError" in notebook.run(f"{magic}\nfor i in range(3):\n    'new'").kind

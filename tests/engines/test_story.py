@@ -59,14 +59,15 @@ scripts.ray_constants.ENABLE_RAY_CLUSTER = True
 scripts.services.get_node_ip_address = lambda address=None: "127.0.0.1"
 scripts.main()
 """
-MAP = """%%remote --map 'path in files' -o fits --timeout 600 {options}
-import calibration
-print("computing")
-if path.endswith("5.parquet"):  # waits while the test listens
-    with socket.socket() as gate:
-        gate.connect_ex(("127.0.0.1", {port})) or gate.recv(1)
-y = int(pd.read_parquet(path).y[0])
-{{"fit": calibration.SCALE // {divisor}, "curve": table[y:]}}
+MAP = """%%remote --map -o fits --timeout 600 {options}
+for path in files:
+    import calibration
+    print("computing")
+    if path.endswith("5.parquet"):  # waits while the test listens
+        with socket.socket() as gate:
+            gate.connect_ex(("127.0.0.1", {port})) or gate.recv(1)
+    y = int(pd.read_parquet(path).y[0])
+    {{"fit": calibration.SCALE // {divisor}, "curve": table[y:]}}
 """
 
 

@@ -68,7 +68,7 @@ def test_one_line_leads_to_a_map_with_a_module_and_a_data_file(first: tuple[Lapt
     )
     assert "package index: special==2.0+cpu (a special build). " in printed, printed
     notebook.ok(
-        "%%remote --map 'x in range(3)' -o values\nopen(f'out{x}.txt', 'w').write('!')\nhelper.scaled(x)"
+        "%%remote --map -o values\nfor x in range(3):\n    open(f'out{x}.txt', 'w').write('!')\n    helper.scaled(x)"
     )
     assert notebook.ok("list(values)") == "[('srv1', 0), ('srv1', 10), ('srv1', 20)]"
     eventually(lambda: len(list(notebook.folder.glob("out?.txt"))) == 3)
@@ -78,7 +78,7 @@ def test_the_shell_follows_and_stops_the_runs_of_the_server(hosts: Hosts, notebo
     def shell(words: str, status: int = 0) -> str:
         return hosts("run", "laptop", f"{RUSTRAY} {words} --address ssh://srv1", status=status)
 
-    notebook.ok("%%remote -b --map 'x in [1]' --name followed\nimport time\ntime.sleep(600)")
+    notebook.ok("%%remote -b --map --name followed\nfor x in [1]:\n    import time\n    time.sleep(600)")
     eventually(lambda: [run for run in json.loads(shell("runs --json")) if run["name"] == "followed"])
     waiting = f"timeout -s INT 10 {RUSTRAY} runs followed --wait --address ssh://srv1"
     hosts("run", "laptop", waiting, status=124)
@@ -155,8 +155,8 @@ def test_a_random_day(notebook: LaptopNotebook) -> None:
 
 
 def test_a_failed_map_is_saved_on_the_server_and_resumed(hosts: Hosts, notebook: LaptopNotebook) -> None:
-    line = "%%remote --map 'x in range(4)' -o shares"
-    assert "--resume" in notebook.run(f"{line}\n60 // helper.scaled(x)[1]").error
+    line = "%%remote --map -o shares"
+    assert "--resume" in notebook.run(f"{line}\nfor x in range(4): 60 // helper.scaled(x)[1]").error
     # The laptop lists the runs of its connected clusters too, but its own disk has no value of this one.
     assert (
         "To fetch" not in (shown := hosts("run", "laptop", f"{RUSTRAY} runs shares"))
@@ -165,7 +165,7 @@ def test_a_failed_map_is_saved_on_the_server_and_resumed(hosts: Hosts, notebook:
     notebook.restart()
     notebook.ok("%load_ext rustray\nimport helper, rustray\n%rustray init ssh://srv1")
     assert notebook.ok("rustray.runs('shares')[0].results[1:]") == "[6, 3, 2]"
-    notebook.ok(f"{line} --resume\n-1")
+    notebook.ok(f"{line} --resume\nfor x in range(4): -1")
     assert notebook.ok("list(shares)") == "[-1, 6, 3, 2]"
 
 
@@ -228,7 +228,8 @@ def test_work_continues_during_a_cut_and_after_a_new_address(hosts: Hosts, noteb
     )
     gate = Gate(hosts.shared / "cut")
     cell = notebook.start(
-        "%%remote --map 'x in range(6)' -o squares\nhelper.wait('/mnt/cut')\nhelper.count('/mnt/done')\nx * x"
+        "%%remote --map -o squares\nfor x in range(6):\n"
+        "    helper.wait('/mnt/cut')\n    helper.count('/mnt/done')\n    x * x"
     )
     gate.wait_for_waiters()
     hosts("link", "laptop", "down")
@@ -254,7 +255,8 @@ def test_work_continues_during_a_cut_and_after_a_new_address(hosts: Hosts, noteb
 def test_a_new_kernel_attaches_without_init(hosts: Hosts, notebook: LaptopNotebook, crash: bool) -> None:
     gate = Gate(hosts.shared / f"attach{crash}")
     notebook.ok(
-        f"%%remote -b --map 'x in range(3)' -o late{crash}\nhelper.wait('/mnt/attach{crash}')\nhelper.scaled(x)"
+        f"%%remote -b --map -o late{crash}\nfor x in range(3):\n"
+        f"    helper.wait('/mnt/attach{crash}')\n    helper.scaled(x)"
     )
     gate.wait_for_waiters()
     notebook.restart(crash)
@@ -300,7 +302,7 @@ def test_slurm_behind_a_login_node(hosts: Hosts) -> None:
     notebook = open_notebook(hosts, "hpc")
     try:
         notebook.ok("%rustray init ssh://login --on slurm --max 2 -- --comment=mine")
-        notebook.ok("%%remote --map 'x in range(4)' -o values\nhelper.scaled(x)")
+        notebook.ok("%%remote --map -o values\nfor x in range(4):\n    helper.scaled(x)")
         assert notebook.ok("[(host[0], value) for host, value in values]") == str(
             [("c", 10 * x) for x in range(4)]
         )
@@ -357,7 +359,7 @@ def test_the_answers_of_slurm_reach_the_laptop(hosts: Hosts) -> None:
         assert "running with other options: --on slurm --max 1 -- --begin=now+1hour." in printed
 
         # The card of a map has the reason, and a cell prints it. Then the job may start.
-        mapped = notebook.run("%%remote -b --map 'x in range(2)' -o values\nx")
+        mapped = notebook.run("%%remote -b --map -o values\nfor x in range(2):\n    x")
         notebook.read(lambda _message: reason in mapped.card)
         release = "scontrol update job=$(squeue -h -o %i) StartTime=now"
         cell = notebook.start("%%remote\n1 + 1")
@@ -418,7 +420,7 @@ def test_large_background_results_cross_the_link_only_when_they_are_needed(hosts
         assert downloaded("assert running[3][0] == 3") == 2
         assert downloaded("assert [value[0] for value in running] == list(range(10))") == 18
 
-        cell = "%%remote -b --cache --map 'n in range(10)' -o {}\nnoise(n)"
+        cell = "%%remote -b --cache --map -o {}\nfor n in range(10):\n    noise(n)"
         start = "get_ipython().run_cell({!r})\n{}.wait();"
         assert downloaded(start.format(cell.format("asked"), "asked")) == 0
         assert downloaded("%rustray get asked") == 20

@@ -122,12 +122,12 @@ def test_each_piece_of_work_gets_the_job_that_it_needs(hosts: Hosts, notebook: L
     assert {int(notebook.run("%%remote -w notes\nkept").value)} == jobs("cpu")
     notebook.ok("%rustray close notes")
 
-    notebook.ok("%%remote --map 'size in [1] * 10 + [900] + [1] * 10' -o swept\nanalyse(size)")
+    notebook.ok("%%remote --map -o swept\nfor size in [1] * 10 + [900] + [1] * 10:\n    analyse(size)")
     assert value("[swept[10]]") == jobs("bigmem")
     assert value("swept") <= jobs("cpu,bigmem")
     assert not jobs("gpu")
 
-    notebook.ok("%%remote --map 'number in range(48)' -o machines\nsimulate(number)")
+    notebook.ok("%%remote --map -o machines\nfor number in range(48):\n    simulate(number)")
     assert value("machines") == {"c1", "c2"}
     assert [path.read_text() for path in notebook.folder.glob("out-*")] == ["0\n1\n2\n3\n4\n"] * 48
 

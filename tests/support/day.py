@@ -34,7 +34,7 @@ def descend(weight, step):
     return weight - 0.1 * (weight - 3) + math.sin(step) / 100
 """
 REPAIRED_MODEL = MODEL.replace("(size - 7)", "(size - 7 or 1)")
-SWEEP = "%%remote --map 'size in range(12)' -o sweep{}\ndecay(size)"
+SWEEP = "%%remote --map -o sweep{}\nfor size in range(12):\n    decay(size)"
 LOOP = """%%remote --map{}
 rates, labels = [], {{}}
 for size in range(5, 9):
@@ -91,8 +91,8 @@ finally:
     saved = trainer.save.remote(checkpoint)
 """
 NIGHT = (
-    "%%remote -b --map 'size in range(20, 26)' -o night --name night\n"
-    "count('night-runs')\nwait('night')\ndecay(size)"
+    "%%remote -b --map -o night --name night\nfor size in range(20, 26):\n"
+    "    count('night-runs')\n    wait('night')\n    decay(size)"
 )
 
 
@@ -204,7 +204,7 @@ class Day:
 
     def _restart(self, notebook: Notebook) -> None:
         notebook.start(
-            "%%remote --map 'size in range(6)' -o noon\ncount('noon-runs')\nwait('noon')\ndecay(size)"
+            "%%remote --map -o noon\nfor size in range(6):\n    count('noon-runs')\n    wait('noon')\n    decay(size)"
         )
         self._gate("noon").wait_for_waiters(timeout=notebook.cell_s)
         notebook.restart()

@@ -54,7 +54,10 @@ def _next_cells(chance: random.Random) -> tuple[str, str]:
     kind = chance.choice(["change"] * 4 + ["read"] * 2 + ["map"])
     if kind == "map":
         body = f"total({name}), i"
-        return f"%%remote --map 'i in range(2)' -o parts\n{body}", f"parts = [({body}) for i in range(2)]"
+        return (
+            f"%%remote --map -o parts\nfor i in range(2):\n    {body}",
+            f"parts = [({body}) for i in range(2)]",
+        )
     if kind == "read":
         body = chance.choice(READS).format(**words)
         return chance.choice(["", "%%remote\n"]) + body, body

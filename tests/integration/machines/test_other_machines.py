@@ -514,8 +514,9 @@ def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, t
         assert "Use the relative path '.'" in notebook.run("%%remote\nhas('data')").text["stderr"]
         gate = notebook.make_gate(tmp_path / "gate")
         notebook.run(
-            "%%remote -b --map 'n in range(4)'\ngate.wait()\n"
-            f"Path(helper.name(n)).write_text(open('cell.txt').read())\nPath('{tmp_path}', f'done{{n}}').touch()"
+            "%%remote -b --map\nfor n in range(4):\n    _ = gate.wait()\n"
+            f"    Path(helper.name(n)).write_text(open('cell.txt').read())\n"
+            f"    Path('{tmp_path}', f'done{{n}}').touch()"
         )
         gate.wait_for_waiters()
         os.kill(int(notebook.run("import os; os.getpid()").value), signal.SIGSTOP)

@@ -182,7 +182,8 @@ def test_an_element_that_catches_the_stop_has_no_value(tmp_path: Path, is_async:
     eventually(lambda: gate.waiters == 1)
     results.cancel()
     gate.open()
-    assert rustray.map(function, [0], resume=results) == ["answer"]
+    assert isinstance(results[0], rustray.errors.TaskCancelledError)
+    assert rustray.map(function, [0], resume="force") == ["answer"]
 
 
 def test_task_groups_are_retried_and_an_exit_fails_only_its_element(tmp_path: Path) -> None:

@@ -81,7 +81,7 @@ def test_an_iterator_may_yield_the_same_object_again(kind: Any) -> None:
     first = rustray.map(read, settings([1, 2]), cache=True)
     assert first.items() == [(kind(rate=1), 1), (kind(rate=2), 2)]
     assert pickle.loads(pickle.dumps(first)).items() == first.items()
-    assert rustray.map(read, settings([2]), resume=first)._state.counts[Origin.RESUMED] == 1
+    assert rustray.map(read, settings([2]), cache=True)._state.counts[Origin.CACHE] == 1
     assert rustray.map(read, settings([3, 2]), cache=True) == [3, 2]
 
 

@@ -336,7 +336,7 @@ def test_a_busy_or_detached_actor_needs_kill(notebook: Notebook, tmp_path: Path)
     [
         (
             "--num-cpus 1",
-            "%%remote -b --map 'n in [1]' --name sweep\ngate.wait()\nrustray.get(model.read.remote())",
+            "%%remote -b --map --name sweep\nfor n in [1]:\n    _ = gate.wait()\n    rustray.get(model.read.remote())",
         ),
         ("--num-cpus 3", "%%remote -b --name sweep\ngate.wait()\nrustray.get(model.read.remote())"),
         (

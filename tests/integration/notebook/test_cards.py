@@ -35,7 +35,7 @@ def test_a_waiting_map_sends_no_messages_until_it_has_news(notebook: Notebook, t
     gate = notebook.make_gate(tmp_path / "waiting")
     assert not notebook.run(COUNT_MESSAGES).error
     shown = notebook.run(
-        "%%remote -b --name night --map 'n in range(2)'\ngate.wait()\nwhile n: time.sleep(1)"
+        "%%remote -b --name night --map\nfor n in range(2):\n    _ = gate.wait()\n    while n: time.sleep(1)"
     )
     try:
         notebook.wait_until(lambda: "2 at a time" in shown.card)
@@ -54,13 +54,13 @@ def test_a_waiting_map_sends_no_messages_until_it_has_news(notebook: Notebook, t
 def test_cards_in_a_notebook_that_ran_without_a_front_end(tmp_path: Path) -> None:
     codes = (
         OPEN,
-        "%%remote -b --map 'n in range(4)' --name loop\nn",
+        "%%remote -b --map --name loop -o values\nfor n in range(4):\n    n",
         "rustray.get(rustray_cells['loop'])",
         "%%remote -b --name over\n1",
         # The background cell ends between two cells, or during the last one.
         "_ = rustray.wait([rustray_cells['over']])",
         f"gate = Gate(Path({str(tmp_path / 'gate')!r}))",
-        "%%remote -b --map 'n in range(4)' --name held\nif n: gate.wait()\nn",
+        "%%remote -b --map --name held -o held\nfor n in range(4):\n    if n: _ = gate.wait()\n    n",
         "_ = next(rustray_cells['held'].as_completed())",
         "1",
     )

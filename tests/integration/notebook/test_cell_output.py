@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 import struct
+import textwrap
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -134,8 +135,9 @@ def test_a_value_that_starts_with_a_drawing_is_returned(notebook: Notebook) -> N
     assert [sorted(data) for data in shown.displays] == [["image/png", "text/plain"]]
     only_drawn = notebook.run("%%remote\n" + begin + "fig")
     assert only_drawn.order.count("execute_result") == 0 and len(only_drawn.displays) == 1
-    loop = notebook.run("%%remote --map 'x in range(2)'\n" + begin + "[line, x]")
-    assert loop.error == "" and notebook.run("[element[1] for element in _]").value == "[0, 1]"
+    body = textwrap.indent(begin + "[line, x]", "    ")
+    loop = notebook.run(f"%%remote --map -o lines\nfor x in range(2):\n{body}")
+    assert loop.error == "" and notebook.run("[element[1] for element in lines]").value == "[0, 1]"
     notebook.run("%%remote -b --name scored\n" + begin + "(fig, {'score': 1})")
     figure = notebook.run("figure, score = rustray.get(rustray_cells['scored'])\nprint(score)\nfigure")
     assert figure.text["stdout"] == "{'score': 1}\n" and figure.value == "<Figure size 100x100 with 1 Axes>"
@@ -158,7 +160,9 @@ def test_drawings_and_widgets_of_libraries(notebook: Notebook) -> None:
     )
     shown = notebook.run("%%remote\nplot = figure()\nplot.line([1, 2], [3, 4])\nshow(plot)")
     assert any("application/vnd.bokehjs_exec.v0+json" in data for data in shown.displays), shown
-    notebook.run("%%remote --map 'n in range(2)' -o plots\nplot = figure()\nplot.line([1, 2], [3, n])\nplot")
+    notebook.run(
+        "%%remote --map -o plots\nfor n in range(2):\n    plot = figure()\n    plot.line([1, 2], [3, n])\n    plot"
+    )
     assert notebook.run("show(row(*plots))").error == ""
     shown = notebook.run("%%remote\nipywidgets.VBox([ipywidgets.IntSlider(value=3)])")
     assert "comm_open" in shown.order and "value=3" in (shown.value or "")
@@ -331,8 +335,8 @@ def test_output_of_a_background_cell_appears_below_that_cell(notebook: Notebook,
         "%%remote -b --name behind\ngate.wait()\nprint('from behind')\ndisplay({'n': 1})\n'value'"
     )
     notebook.finish(cell)
-    other = notebook.run("%%remote --map 'n in [1, 2]'\nprint('of an element')\ngate.open()\nn")
-    assert other.value == "[1, 2]" and "from behind" not in other.text["stdout"]
+    other = notebook.run("%%remote --map\nfor n in [1, 2]:\n    print('of an element')\n    _ = gate.open()")
+    assert other.text["stdout"].count("of an element") == 2 and "from behind" not in other.text["stdout"]
     notebook.wait_until(lambda: notebook.shown[cell].displays)
     assert notebook.shown[cell].text["stdout"] == "from behind\n"
     again = notebook.run("%rustray logs behind")

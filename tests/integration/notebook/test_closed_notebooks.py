@@ -26,7 +26,7 @@ def test_background_work_outlives_its_notebook(runtime_folder: Path, tmp_path: P
         namespace = notebook.run("print(rustray.get_runtime_context().namespace)").text["stdout"].strip()
         gate = notebook.make_gate(tmp_path / "gate")
         notebook.run("%%remote -b --name training\ngate.wait()\nmodel = 42")
-        notebook.run("%%remote -b --map 'n in [3]' -o squares\ngate.wait()\nn * n")
+        notebook.run("%%remote -b --map -o squares\nfor n in [3]:\n    _ = gate.wait()\n    n * n")
         notebook.run("%%remote -b --name unwanted\ngate.wait()")
         notebook.start("%%remote --name blocking\ngate.wait()")
         gate.wait_for_waiters(4)
@@ -38,7 +38,7 @@ def test_background_work_outlives_its_notebook(runtime_folder: Path, tmp_path: P
         printed = notebook.run(f"{OPEN} --name night").text["stdout"]
         assert "training (running), squares (running)" in printed and "running already" not in printed
         assert "CPUs stays 4" in notebook.run("%rustray init --name night --num-cpus 2").text["stdout"]
-        notebook.run("%%remote -b --map 'n in [1]' --name later\ntime.sleep(3600)")
+        notebook.run("%%remote -b --map --name later\nfor n in [1]:\n    time.sleep(3600)")
         assert "end unfinished: later." in notebook.run("%rustray shutdown").text["stderr"]
         assert state_of("later") == "stopped"
         gate.open()
@@ -51,7 +51,7 @@ def test_background_work_outlives_its_notebook(runtime_folder: Path, tmp_path: P
 
 
 WORK = "import functools\nrate = 0.1\ndef fit(n, model=int): return gate.wait(), rate"
-MAP = "%%remote -b --num-cpus 0.01 --concurrency 1 --map 'n in {}'\ngate.wait()\nrate"
+MAP = "%%remote -b --num-cpus 0.01 --concurrency 1 --map\nfor n in {}:\n    _ = gate.wait()\n    rate"
 CELL = "%%remote -b --num-cpus 0.01\ngate.wait()\nrate"
 NAMED_CELL = "%%remote -b --num-cpus 0.01 --name training\ngate.wait()"
 CALL = "rustray.map({}, (n for n in {}), block=False, num_cpus=0.01, max_concurrency=1);"
@@ -150,15 +150,15 @@ def test_a_shutdown_stops_background_work(tmp_path: Path) -> None:
         notebook.run(OPEN)
         gate = notebook.make_gate(tmp_path / "gate")
         notebook.run("%%remote -b --name training\ngate.wait()")
-        magic = "%%remote --map 'n in range(3)' -o sweep --resume"
-        shown = notebook.run(f"{magic} -b\nn and gate.wait()")
+        magic = "%%remote --map -o sweep --resume"
+        shown = notebook.run(f"{magic} -b\nfor n in range(3): n and gate.wait()")
         gate.wait_for_waiters(3)
         notebook.wait_until(lambda: "1 of 3 done" in shown.card)
         notebook.run("rustray.shutdown()")
         runs = notebook.run("sorted((run.name, run.state, run.done, run.failed) for run in rustray.runs())")
         assert runs.value == "[('sweep', 'stopped', 1, 0), ('training', 'stopped', 0, 0)]"
         notebook.run(OPEN)
-        assert "ResumeError" in notebook.run(f"{magic}\n'new'").kind
+        assert "ResumeError" in notebook.run(f"{magic}\nfor n in range(3): 'new'").kind
 
 
 def test_a_restart_interrupts_no_actor(tmp_path: Path) -> None:

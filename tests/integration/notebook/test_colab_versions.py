@@ -67,8 +67,8 @@ def test_displays_and_errors(notebook: Notebook) -> None:
     assert re.search(r"line 3.*\n\s+1 / x", shown.error), shown.error
     assert notebook.run("%%remote\ndef f(:").kind == "SyntaxError"
     assert "rustray/" not in notebook.run("rustray.get(5)").error
-    assert (
-        notebook.run("%%remote --map 'n in missing'\nn").error == "NameError: name 'missing' is not defined"
+    assert notebook.run("%%remote --map\nfor n in missing:\n    n").error.endswith(
+        "NameError: name 'missing' is not defined"
     )
 
 
@@ -82,7 +82,9 @@ def test_a_semicolon_hides_the_value(notebook: Notebook) -> None:
 
 
 def test_a_map_names_its_failed_input(notebook: Notebook) -> None:
-    shown = notebook.run("%%remote --map 'n in range(3)' -o inverses\nprint('element', n)\n2 // n")
+    shown = notebook.run(
+        "%%remote --map -o inverses\nfor n in range(3):\n    print('element', n)\n    2 // n"
+    )
     assert "2 of 3 done, 1 failed" in shown.card and "ZeroDivisionError" in shown.error
     assert "element 2" in shown.text["stdout"]
     assert notebook.run("rustray.map(abs, [-1, -2], progress=False)[1]").value == "2"

@@ -51,19 +51,21 @@ def test_debug_opens_a_failed_cell(notebook: Notebook) -> None:
 
 
 def test_debug_does_not_start_in_compiled_code(notebook: Notebook) -> None:
-    notebook.run("%%remote --map 'for text in [\"\"]'\nimport io, pandas\npandas.read_csv(io.StringIO(text))")
+    notebook.run(
+        '%%remote --map\nfor text in [""]:\n    import io, pandas\n    pandas.read_csv(io.StringIO(text))'
+    )
     assert "-> pandas.read_csv" in debugged(notebook)
 
 
 def test_debug_opens_an_element_of_a_map(notebook: Notebook) -> None:
-    notebook.run("%%remote --map 'x in range(50)' -o inverses\nrest = x - 30\n1 / rest")
+    notebook.run("%%remote --map -o inverses\nfor x in range(50):\n    rest = x - 30\n    1 / rest")
     text = debugged(notebook, "p x, rest", "again", "p rest, x")
     assert "(30, 0)" in text and "(0, 30)" in text and notebook.run("len(inverses)").value == "50"
     notebook.run("rustray.map(lambda x: 1 / (x - 7), range(50), errors='keep');")
     assert "(7,)" in debugged(notebook, "p x,")
 
 
-@pytest.mark.parametrize("head", ["'x in range(5)' --seed 1\n", "\nfor x in range(5): "])
+@pytest.mark.parametrize("head", ["--seed 1\nfor x in range(5): ", "\nfor x in range(5): "])
 def test_a_repeated_element_of_a_cell_draws_the_same_numbers(notebook: Notebook, head: str) -> None:
     notebook.run("import random\ngenerator = random.Random(7)")
     notebook.run(f"%%remote --map {head}drawn = random.random(), generator.random(); 1 / (x - 3)")
@@ -79,10 +81,12 @@ def test_debug_opens_a_background_cell(notebook: Notebook) -> None:
     assert "43" in debugged(notebook, "p secret_sum + 1")
 
 
-@pytest.mark.parametrize("options", ["", "--map 'x in range(2)'"])
+@pytest.mark.parametrize("options", ["", "--map"])
 def test_a_cell_shows_its_profile(notebook: Notebook, options: str) -> None:
     def profile() -> dict[str, str] | None:
-        shown = notebook.run(f"%%remote --profile {options}\nimport time\ntime.sleep(0.2) or 1 < 2")
+        shown = notebook.run(
+            f"%%remote --profile {options}\nimport time\nfor x in [1]: time.sleep(0.2) or 1 < 2"
+        )
         return next((data for data in shown.displays if "time.sleep" in data["text/plain"]), None)
 
     data = eventually(profile)

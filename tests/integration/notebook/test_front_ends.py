@@ -11,7 +11,7 @@ from nbformat.v4 import new_code_cell, new_notebook
 
 from tests.support.notebook import OPEN, ROOT, Notebook
 
-FAILING = "%%remote --name fits --map 'n in range(4)' {}\n{{0: 1, 1: 0, 2: 1}}[n] ** -1;"
+FAILING = "%%remote --name fits --map {}\nfor n in range(4):\n    {{0: 1, 1: 0, 2: 1}}[n] ** -1;"
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def test_a_console_gets_the_end_of_each_map_once(console: Notebook, tmp_path: Pa
     assert "KeyError: 3" in shown.error and not shown.text["stdout"]
     assert console.run(FAILING.format("--keep-errors")).text["stdout"].count("KeyError: 3") == 1
     gate = console.make_gate(tmp_path / "gate")
-    shown = console.run("%%remote -b --name night --map 'n in range(2)'\ngate.wait()")
+    shown = console.run("%%remote -b --name night --map\nfor n in range(2):\n    _ = gate.wait()")
     gate.open()
     console.run("%rustray get night")
     assert shown.text["stdout"].count("night: 2 of 2 done") == 1
@@ -66,7 +66,12 @@ def test_a_blocking_cell_of_a_batch_run_has_a_card_only_if_it_fails(batch: Noteb
 
 
 def test_no_update_arrives_in_or_after_the_hidden_cell_of_quarto() -> None:
-    sources = ["hidden = 1", OPEN, "%rustray dashboard", "%%remote -b --map 'n in [1]'\ntime.sleep(3600)"]
+    sources = [
+        "hidden = 1",
+        OPEN,
+        "%rustray dashboard",
+        "%%remote -b --map\nfor n in [1]:\n    time.sleep(3600)",
+    ]
     book = new_notebook(cells=[new_code_cell(source) for source in sources])
     client = NotebookClient(book, startup_timeout=120, resources={"metadata": {"path": str(ROOT)}})
     with client.setup_kernel():

@@ -49,7 +49,7 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
             "%%remote -b --name fit -o model\ntick(count)\nprint('begins')\ngate.wait()\n"
             "print('continues')\nmodel = 'm'\n42"
         )
-        notebook.run("%%remote -b --map 'n in range(3)' --name loop\nn * 2")
+        notebook.run("%%remote -b --map --name loop -o doubles\nfor n in range(3):\n    n * 2")
         notebook.run("rustray.get(rustray_cells['loop'])")
         gate.wait_for_waiters()
         notebook.wait_until(lambda: "begins" in first.text["stdout"])
@@ -116,7 +116,7 @@ def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
         assert notebook.run("%%remote\nscore").value == "0"
         assert notebook.run("%rustray get score\nscore, history").value == "(0.9, [2])"
         assert "%rustray get night" in notebook.run("late").text["stderr"]
-        notebook.run("%%remote -b --map 'n in [1]' --name unrelated\nn")
+        notebook.run("%%remote -b --map --name unrelated\nfor n in [1]:\n    n")
         notebook.restart()
         shown = notebook.run(f"{OPEN}\n%rustray get night\nlate")
         assert shown.value == "[3]" and shown.card.startswith("night: done")
@@ -134,7 +134,8 @@ def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> N
         count = tmp_path / "runs"
         kernel = int(notebook.run(f"import os\ncount = Path({str(count)!r})\nos.getpid()").value or 0)
         notebook.start(
-            "%%remote --map 'n in range(2)' --name fit -o model\ntick(count)\ngate.wait()\nmodel = 'm'\n42 + n"
+            "%%remote --map --name fit -o score model\nfor n in range(2):\n"
+            "    tick(count)\n    _ = gate.wait()\n    model = 'm'\n    42 + n"
         )
         gate.wait_for_waiters(2)
         if how == "crash":
@@ -170,8 +171,8 @@ def test_large_variables_elements_and_results_survive_a_restart(tmp_path: Path, 
             "elements = [np.full(size, n) for n, size in enumerate([10, 20_000, 200_000] * 3)]"
         )
         notebook.start(
-            f"%%remote {background} --map 'x in elements' --name sweep\ngate.wait()\n"
-            "x + large[0] + medium[0] + sum(np.max(value) for value in rustray.get(refs))"
+            f"%%remote {background} --map --name sweep -o sums\nfor x in elements:\n    _ = gate.wait()\n"
+            "    x + large[0] + medium[0] + sum(np.max(value) for value in rustray.get(refs))"
         )
         gate.wait_for_waiters()
         notebook.restart()
@@ -211,7 +212,7 @@ def cached_values() -> int:
 
 @pytest.mark.slow
 def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path) -> None:
-    sweep = "%%remote --map 'n in range(100)' -o squares --cache\nwork(n)"
+    sweep = "squares = rustray.map(work, range(100), cache=True)"
     # The elements only append to "runs", and those that look for "open" do not finish before it exists.
     setup = (
         "import os, time\nfrom pathlib import Path\nfrom tests.support import tick, ticks\ndef work(n):\n"
@@ -372,7 +373,7 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         notebook.run("%%remote -b --name fit -o model\nprint('fitted')\nmodel = np.ones(100_000)\n42")
         notebook.run("%%remote -b --name night\nimport json\nlate = [3]")
         notebook.run("%%remote -b --name broken\n1 / 0")
-        notebook.run("%%remote -b --map 'n in range(3)' -o parts\nnp.full(100_000, n)")
+        notebook.run("%%remote -b --map -o parts\nfor n in range(3):\n    np.full(100_000, n)")
         notebook.run(
             "rustray.get(parts), rustray.wait([rustray_cells['fit'], rustray_cells['broken']], num_returns=2)"
         )

@@ -9,15 +9,16 @@ import pytest
 from tests.support import eventually, is_running
 from tests.support.notebook import Notebook
 
-THREADS = "import os\nint(os.environ['LOKY_MAX_CPU_COUNT'])"
+THREADS = "import os; int(os.environ['LOKY_MAX_CPU_COUNT'])"
 
 
 @pytest.mark.parametrize(
     ("options", "threads"),
-    [("", "4"), ("--map 'i in [1]'", "[1]"), ("--num-cpus 2", "2"), ("--num-cpus 1", "1")],
+    [("", "4"), ("--map", "[1] * 4"), ("--num-cpus 2", "2"), ("--num-cpus 1", "1")],
 )
 def test_only_a_plain_cell_has_all_cpus(notebook: Notebook, options: str, threads: str) -> None:
-    notebook.run(f"%%remote {options} -o threads\n{THREADS}")
+    cell = f"for i in range(4): {THREADS}" if "--map" in options else THREADS
+    notebook.run(f"%%remote {options} -o threads\n{cell}")
     assert notebook.run(f"threads == {threads}").value == "True"
 
 

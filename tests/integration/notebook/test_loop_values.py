@@ -41,7 +41,7 @@ def test_a_command_does_not_run_without_a_variable_of_a_loop(notebook: Notebook)
     loop = "for k in range(2):\n    if k == 0:\n        folder = 'results'"
     command = "!echo cleaning $folder/tmp"
     run_fresh(notebook, loop)
-    lines = "", "%%remote\n", "%%remote --map 'x in [1]'\n", f"%%remote --map\n{loop}\n    "
+    lines = "", "%%remote\n", "%%remote --map\nfor x in [1]:\n    ", f"%%remote --map\n{loop}\n    "
     for above in lines:
         shown = notebook.run(above + command)
         assert "$$folder" in shown.error, above
@@ -61,7 +61,7 @@ def test_force_keeps_the_values_if_the_repair_collects_the_bad_inputs(notebook: 
 
 def test_each_kind_of_remote_cell_names_a_lost_setting(notebook: Notebook) -> None:
     run_fresh(notebook, "import msgspec", line="")
-    bodies = "\nmsgspec.__name__", " --map 'x in [1]'\nmsgspec.__name__", " --map\nfor x in [1]: str(msgspec)"
+    bodies = "\nmsgspec.__name__", " --map\nfor x in [1]: str(msgspec)"
     for number, body in enumerate(bodies):
         notebook.run(f"msgspec.option_{number} = 1")
         (note,) = notebook.run(f"%%remote{body}").text["stderr"].splitlines()

@@ -43,8 +43,9 @@ def test_functions_in_inputs_see_the_variables_of_the_iteration(notebook: Notebo
     assert_like_plain(notebook, f"out = []\nfor {line}:\n{BODY}", setup=METHODS)
 
 
-def test_functions_in_the_inputs_of_a_map_see_its_variables(notebook: Notebook) -> None:
-    shown = run(notebook, "method()", "'method in iter([fine, Solver()])' --map 'dt in [1, 2]'", METHODS)
+def test_functions_in_the_inputs_of_a_grid_see_its_variables(notebook: Notebook) -> None:
+    cell = "import itertools\nfor method, dt in itertools.product([fine, Solver()], [1, 2]):\n    method()\nsteps"
+    shown = run(notebook, cell, "-o steps", METHODS)
     assert shown.value == "[3, 6, -3, -6]"
 
 

@@ -38,7 +38,7 @@ def test_output_variables(notebook: Notebook) -> None:
     assert notebook.run("squares, kept").value == "([0, 1, 4], 'k')"
     assert "'made'" in notebook.run("%%remote -o mode\nmade = 1").text["stderr"]
     for _again in range(2):  # the second time, the notebook has this variable
-        notebook.run("%%remote --map 'n in range(3)' -o doubled\n2 * n")
+        notebook.run("%%remote --map -o doubled\nfor n in range(3):\n    2 * n")
         assert notebook.run("doubled").value == "[0, 2, 4]"
 
 
@@ -81,11 +81,11 @@ def test_errors_name_the_variable_that_cannot_be_pickled(notebook: Notebook) -> 
 
 
 def test_a_failed_shell_command_fails_its_element(notebook: Notebook) -> None:
-    notebook.run("%%remote --map 'n in [0, 3]' --keep-errors -o ended\n!exit {n}\nn")
+    notebook.run("%%remote --map --keep-errors -o ended\nfor n in [0, 3]:\n    !exit {n}\n    n")
     assert notebook.run("[(n, error.returncode) for n, error in ended.failed]").value == "[(3, 3)]"
     notebook.run("def leave(n):\n    !exit {n}\n    return _exit_code")
     for source in (
-        "%%remote --map 'n in [0, 3]' --keep-errors -o ended\nleave(n)",
+        "%%remote --map --keep-errors -o ended\nfor n in [0, 3]:\n    leave(n)",
         "ended = rustray.map(leave, [0, 3], errors='keep')",
         "from concurrent.futures import ThreadPoolExecutor\n"
         "ended = rustray.map(lambda n: ThreadPoolExecutor().submit(leave, n).result(), [0, 3], errors='keep')",
@@ -133,7 +133,7 @@ class Simulator:
     [
         "%%remote\nseen = command(1)",
         "%%remote\n(seen,) = !echo {outdir}/run_1.txt {outdir}/1 3 | awk '{{print}}'",
-        "%%remote --map 'x in [1]' -o lines --cache\ncommand(x)\n---\n(seen,) = lines",
+        "%%remote --map -o lines --cache\nfor x in [1]:\n    command(x)\n---\n(seen,) = lines",
         "(seen,) = rustray.map(Simulator().run, [1], cache=True)",
         "seen = rustray.get(rustray.remote(command).remote(1))",
         "seen = rustray.get(rustray.remote(Simulator).remote().run.remote(1))",

@@ -33,7 +33,7 @@ def test_the_limit_of_open_files_is_raised_and_then_respected(notebook: Notebook
     assert int(notebook.run("in_server(lambda _: getrlimit(RLIMIT_NOFILE)[0])").value) > 256
     notebook.run("in_server(lambda _: setrlimit(RLIMIT_NOFILE, (44, 44)))")
     gate = notebook.make_gate(tmp_path / "gate")
-    cell = notebook.start("%%remote --map 'n in range(8)'\ngate.wait()\nn")
+    cell = notebook.start("%%remote --map -o ns\nfor n in range(8):\n    _ = gate.wait()\n    n\nns")
     notebook.read_text("uses only 2 workers, because a process may open only 44 files")
     gate.open()
     assert notebook.finish(cell).value == str(list(range(8)))
@@ -42,7 +42,7 @@ def test_the_limit_of_open_files_is_raised_and_then_respected(notebook: Notebook
 def test_the_lines_of_many_elements_share_messages(notebook: Notebook) -> None:
     notebook.run("import rustray._cells.cell_client as client\nclient.OUTPUT_EVERY_S = 3600")
     try:
-        shown = notebook.run("%%remote --map 'n in range(200)'\nprint(n)\nn")
+        shown = notebook.run("rustray.map(print, range(200))")
     finally:
         notebook.run("client.OUTPUT_EVERY_S = 0.1")
     assert len(shown.text["stdout"].splitlines()) == 200

@@ -30,7 +30,7 @@ def test_the_extension_defines_two_variables(notebook: Notebook) -> None:
 def test_results_of_named_cells(notebook: Notebook) -> None:
     notebook.run("rustray_cells.clear()")
     notebook.run("%%remote --name one\n41 + 1")
-    notebook.run("%%remote --name sweep --map 'n in range(3)'\nn * n")
+    notebook.run("%%remote --name sweep --map -o squares\nfor n in range(3):\n    n * n")
     notebook.run("%%remote -b --name later\n'later'")
     notebook.run("%%remote\n'has no name'")
     results = "dict(rustray_cells) | {'later': rustray.get(rustray_cells['later'])}"
@@ -56,7 +56,6 @@ def test_cancelling_a_finished_cell(notebook: Notebook) -> None:
 @pytest.mark.parametrize(
     ("source", "message"),
     [
-        ('%%remote --map "x in undefined_list"\nx', "NameError: name 'undefined_list' is not defined"),
         ("%%actor c --args undefined\nclass C: pass", "NameError: name 'undefined' is not defined"),
         (
             "%%actor c --args 1\nclass C:\n    def __init__(self): pass",
@@ -77,7 +76,7 @@ def test_errors_in_the_arguments_of_a_magic(notebook: Notebook, source: str, mes
             "----> 2 import nopackage",
             "ModuleNotFoundError: No module named 'nopackage'",
         ),
-        ('%%remote --map "x in broken()"\nx', "in broken()", "ValueError: no more"),
+        ("%%remote --map\nfor x in broken(): x", "in broken()", "ValueError: no more"),
         ("%%remote\n1 / 0", "line 2\n    1 / 0", "ZeroDivisionError: division by zero"),
         (
             "one.typo",
@@ -161,7 +160,9 @@ def test_an_output_variable_that_was_not_assigned_is_an_error(notebook: Notebook
 def test_explain_finds_cells_and_maps_by_their_names(notebook: Notebook) -> None:
     notebook.run("import time\npause = 3600")
     notebook.run("%%remote -b --name napping\ntime.sleep(pause)")
-    notebook.run("%%remote -b --map 'i in range(3)' --name some\nassert i != 1\ntime.sleep(pause * (i == 2))")
+    notebook.run(
+        "%%remote -b --map --name some\nfor i in range(3):\n    assert i != 1\n    time.sleep(pause * (i == 2))"
+    )
 
     def shows(line: str, *texts: str) -> bool:
         shown = notebook.run(f"shown = %rustray explain {line}\nprint(shown)").text["stdout"]

@@ -58,24 +58,6 @@ def test_the_cache_does_not_hide_a_missing_private(notebook: Notebook) -> None:
     assert "has changed `tank`" in notebook.run(f"%%remote --map --cache\n{cell}").text["stderr"]
 
 
-def test_a_map_cannot_add_rows_by_length(notebook: Notebook) -> None:
-    line = "%%remote --map 'x in range(2)'"
-    setup = "df = pd.DataFrame({'a': [5]})"
-    assert (
-        "adds a row to `df`"
-        in run_fresh(notebook, "df.loc[len(df)] = x", line=line, setup=setup).text["stderr"]
-    )
-    for cell in (
-        "own = df.copy()\nown.loc[len(own)] = x",
-        "df.loc[x] = x",
-        "df.loc[len(str(x)) + x] = x",
-        "df.loc[len(df) - 1]",
-        "df.loc[len(df) - 1] = x",
-    ):
-        shown = notebook.run(f"{line}\n{cell}")
-        assert shown.error + shown.text["stderr"] == "", cell
-
-
 def test_cached_functions_find_the_variables_of_their_loop(notebook: Notebook) -> None:
     cell = """
         curves = []

@@ -56,8 +56,8 @@ def test_the_magic_lists_shows_and_stops_runs(kernel: Notebook, tmp_path: Path) 
     kernel.run("%%remote --name late --timeout 0.2\ngate.wait()")
     assert "time limit" in run_named("late", "failed").error
 
-    for name, options in ("plain", ""), ("mapped", "--map 'n in [1]' --keep-errors"), ("ranked", "-w space"):
-        cell = kernel.start(f"%%remote --name {name} {options}\ngate.wait()")
+    for name, options in ("plain", ""), ("mapped", "--map --keep-errors"), ("ranked", "-w space"):
+        cell = kernel.start(f"%%remote --name {name} {options}\nfor n in [1]: _ = gate.wait()")
         stop_run(run_named(name, "running"))
         assert kernel.finish(cell).error
         run_named(name, "stopped")
@@ -91,12 +91,12 @@ def test_the_map_of_a_killed_script_is_lost(address: str, tmp_path: Path) -> Non
     assert run_named("killed", "lost").running == 0
 
 
-@pytest.mark.parametrize("options", ["", "--map 'n in range(2)'", "-w measured"])
+@pytest.mark.parametrize("options", ["", "--map", "-w measured"])
 def test_a_long_run_shows_what_it_has_used(kernel: Notebook, options: str) -> None:
     line = r"CPU seconds, (\d+ % busy, )?at most \d+ MiB"
     kernel.run("from rustray._base.text import usage\nfrom rustray._ui.notebook import cell_card")
     kernel.run("cell_card.CARD_S = 0")
-    cell = f"%%remote --name used {options}\ntime.sleep(0.5)"
+    cell = f"%%remote --name used {options}\nfor n in range(2): time.sleep(0.5)"
     assert "CPU seconds" not in kernel.run(cell).card
     assert "CPU seconds" not in kernel.run("%rustray runs used").value
     kernel.run("usage.USAGE_AFTER_S = 0")

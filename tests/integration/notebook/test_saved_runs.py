@@ -151,7 +151,8 @@ def test_the_cell_server_keeps_one_result_for_a_name_and_moves_large_ones_to_the
 def test_a_batch_notebook_resumes_only_its_own_run(tmp_path: Path) -> None:
     def computed(name: str, last_line: str) -> int:
         sweep = (
-            f"%%remote --map 'n in range(4)' -o results --resume\nopen('calls', 'a').write('x')\n{last_line}"
+            "%%remote --map -o results --resume\nfor n in range(4):\n"
+            f"    open('calls', 'a').write('x')\n    {last_line}"
         )
         cells = [new_code_cell("%load_ext rustray\n%rustray init --num-cpus 1"), new_code_cell(sweep)]
         nbformat.write(new_notebook(cells=cells), tmp_path / name)
@@ -164,20 +165,24 @@ def test_a_batch_notebook_resumes_only_its_own_run(tmp_path: Path) -> None:
 
 
 def test_without_a_file_another_kernel_needs_a_name_or_the_same_code(notebook: Notebook) -> None:
-    line = "%%remote --map 'n in range(3)' -o results"
-    assert "the same --name" in notebook.run(f"{line}\n2 // n").error
-    notebook.run(f"{line} --name named\n2 // n")
+    line = "%%remote --map -o results"
+    assert "the same --name" in notebook.run(f"{line}\nfor n in range(3): 2 // n").error
+    notebook.run(f"{line} --name named\nfor n in range(3): 2 // n")
     with contextlib.closing(Notebook()) as other:
         prepare(other)
-        assert "the same --name" in other.run(f"{line} --resume\n-1").card
+        assert "the same --name" in other.run(f"{line} --resume\nfor n in range(3): -1").card
         assert other.run("results").value == "[-1, -1, -1]"
-        assert "2 from the earlier run" in other.run(f"{line} --resume\n2 // n").card
-        assert "2 kept from before the code changed" in other.run(f"{line} --name named --resume\n-1").card
+        assert "2 from the earlier run" in other.run(f"{line} --resume\nfor n in range(3): 2 // n").card
+        assert (
+            "2 kept from before the code changed"
+            in other.run(f"{line} --name named --resume\nfor n in range(3): -1").card
+        )
 
 
 def test_resume_does_not_run_beside_its_earlier_attempt(notebook: Notebook, tmp_path: Path) -> None:
     cell = (
-        "%%remote --map 'n in range(3)' --name sweep -o fits --resume\nn < 2 or gate.wait()\nfit(dict(n=n))"
+        "%%remote --map --name sweep -o fits --resume\nfor n in range(3):\n"
+        "    n < 2 or gate.wait()\n    fit(dict(n=n))"
     )
     gate = notebook.make_gate(tmp_path / "gate")
     notebook.start(cell)
@@ -195,9 +200,9 @@ def test_resume_does_not_run_beside_its_earlier_attempt(notebook: Notebook, tmp_
 
 
 def test_get_finds_saved_maps_and_says_what_is_missing(notebook: Notebook) -> None:
-    notebook.run("%%remote --map 'n in range(3)' -o shares\n6 // n")
-    notebook.run("%%remote --map 'n in range(3)' --name repaired -o ratios\n6 // n")
-    notebook.run("%%remote --map 'n in range(3)' --name repaired -o ratios --resume\n-1")
+    notebook.run("%%remote --map -o shares\nfor n in range(3):\n    6 // n")
+    notebook.run("%%remote --map --name repaired -o ratios\nfor n in range(3):\n    6 // n")
+    notebook.run("%%remote --map --name repaired -o ratios --resume\nfor n in range(3):\n    -1")
     notebook.run("rustray.map(lambda n: 6 // n, [1, 0], name='plain', errors='keep')")
     notebook.restart()
     prepare(notebook)

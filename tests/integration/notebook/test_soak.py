@@ -42,18 +42,18 @@ ROUND = [
     Step("table = Blob(); turn = time.time_ns()\nresults = rustray.map(lambda _: table, [Blob(), Blob()])"),
     Step("%%remote\nmade = Blob(len(table.data))\nprint(turn)"),
     Step("%%remote -o made\nmade = Blob()\n1 / 0", "ZeroDivisionError"),
-    Step("%%remote --map 'i in range(2)' -o failed\nBlob(len(table.data) // i)", "MapError"),
+    Step("%%remote --map -o failed\nfor i in range(2):\n    Blob(len(table.data) // i)", "MapError"),
     Step(f"%%remote\nmade = table\n{WAIT}", "KeyboardInterrupt"),
-    Step("%%remote --map 'i in range(2)' -o mapped\nprint(i)\nBlob()"),
+    Step("%%remote --map -o mapped\nfor i in range(2):\n    print(i)\n    Blob()"),
     Step("for _ in range(2):\n    cached = rustray.map(lambda i: Blob(1000), [0, turn], cache=True)"),
     Step("%%remote -b --name fit -o model\nmodel = Blob()"),
-    Step("%%remote -b --map 'i in range(2)' -o later\nBlob()"),
+    Step("%%remote -b --map -o later\nfor i in range(2):\n    Blob()"),
     Step("%rustray get model"),
     Step("later.wait(); made = rustray.get(rustray.remote(lambda model: [model, table]).remote(model))"),
 ]
 SLOW_STEPS = [
     Step("%%remote\nimport matplotlib.pyplot as plt\nplt.figure(figsize=(1, 1)).text(0, 0, turn);"),
-    Step(f"%%remote --map 'i in [table]'\n{WAIT}", "KeyboardInterrupt"),
+    Step(f"%%remote --map\nfor i in [table]:\n    {WAIT}", "KeyboardInterrupt"),
 ]
 DROP = "del table, results, made, failed, mapped, cached, model, later"
 PROGRAM = """

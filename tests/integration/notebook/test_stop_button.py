@@ -103,12 +103,14 @@ def test_suppressed_output_is_reported_above_the_interrupt(notebook: Notebook, t
 
 
 def test_stop_ends_all_elements_of_a_loop(notebook: Notebook) -> None:
-    cell = notebook.start("%%remote --map 'n in range(9)'\nprint('begins')\nimport time\ntime.sleep(3600)")
+    cell = notebook.start(
+        "%%remote --map\nfor n in range(9):\n    print('begins')\n    import time\n    time.sleep(3600)"
+    )
     notebook.read_text("begins")
     notebook.interrupt()
     shown = notebook.finish(cell)
     assert re.fullmatch(
-        r"KeyboardInterrupt: The map .* was stopped\. Unfinished elements: \d not started(, \d \w+)+\.",
+        r"KeyboardInterrupt: The loop .* was stopped\. Unfinished iterations: \d not started(, \d \w+)+\.",
         shown.error,
     )
     assert "9 stopped" in shown.card
@@ -204,7 +206,7 @@ def test_a_cell_can_be_stopped_while_its_elements_are_being_submitted(
 ) -> None:
     notebook.make_gate(tmp_path / "gate")
     # Send the request directly: pickling so many elements in the kernel would take longer than their submission.
-    notebook.run("%%remote -b --map 'n in range(300_000)' --name crowd\ngate.wait()")
+    notebook.run("%%remote -b --map --name crowd\nfor n in range(300_000):\n    _ = gate.wait()")
     assert "300,000 tasks stopped" in notebook.run("%rustray cancel crowd").text["stdout"]
     assert notebook.run("%%remote\n'free again'").value == "'free again'"
 

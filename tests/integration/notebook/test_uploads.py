@@ -36,12 +36,12 @@ def test_the_card_shows_the_bytes_and_then_the_run(tmp_path) -> None:
             assert not notebook.run(
                 (BEHIND_A_GATEWAY + SLOW_LINK).format(folder=str(tmp_path), path=str(path))
             ).error
-            for seed, line in enumerate(("%%remote --map 'i in range(2)' --name fit", "%%remote --name fit")):
+            for seed, line in enumerate(("%%remote --map --name fit", "%%remote --name fit")):
                 path.unlink(missing_ok=True)
                 notebook.run(
                     f"calls.clear()\na, b = (np.random.default_rng([{seed}, n]).random(2 << 20) for n in (0, 1))"
                 )
-                cell = notebook.start(f"{line}\na[0] + b[0]")
+                cell = notebook.start(f"{line}\nfor i in range(2): a[0] + b[0]")
                 shown = notebook.shown[cell]
                 sending = "Sending the variables of fit: 16 MiB of 32 MiB"
                 notebook.read(

@@ -64,13 +64,13 @@ def count_clearings(messages: list[Message]) -> int:
 
 
 def test_no_update_changes_the_metadata_of_a_card(notebook: Notebook) -> None:
-    shown = displays(run_cell(notebook, "%%remote --map 'n in range(3)'\nn"))
+    shown = displays(run_cell(notebook, "%%remote --map\nfor n in range(3):\n    n"))
     assert "3 of 3 done" in str(shown)
     assert [message["content"]["metadata"] for message in shown] == [{}] * len(shown)
 
 
 def test_a_decoy_follows_each_message_of_a_new_card(notebook: Notebook) -> None:
-    shown = displays(run_cell(notebook, "%%remote --map 'n in range(3)'\nn"))
+    shown = displays(run_cell(notebook, "%%remote --map\nfor n in range(3):\n    n"))
     cards, decoys = shown[::2], shown[1::2]
     assert "3 of 3 done" in str(cards[-1])
     assert decoys == displays(shown, "rustray-decoy")
@@ -79,11 +79,11 @@ def test_a_decoy_follows_each_message_of_a_new_card(notebook: Notebook) -> None:
 
 
 def test_the_cell_after_an_update_is_cleared_once(notebook: Notebook) -> None:
-    run_cell(notebook, "%%remote --map 'n in range(3)'\nn")
+    run_cell(notebook, "%%remote --map\nfor n in range(3):\n    n")
     assert "clear_output" not in notebook.run("'hidden code of VS Code'").order
     nested = """
 print("kept", flush=True)
-get_ipython().run_cell("%%remote --map 'n in range(3)'\\nn")
+get_ipython().run_cell("%%remote --map\\nfor n in range(3): n")
 get_ipython().run_cell("1")"""
     messages = run_cell(notebook, nested)
     kinds = [message["msg_type"] for message in messages]
@@ -112,7 +112,7 @@ def test_updates_belong_to_the_cell_of_their_display(tmp_path: Path) -> None:
     # It has its own kernel, because a dashboard sends updates after each later cell.
     with editor(tmp_path) as notebook:
         notebook.make_gate(tmp_path / "gate")
-        background = run_cell(notebook, "%%remote -b --map 'n in [1]' -o held\ngate.wait()")
+        background = run_cell(notebook, "%%remote -b --map -o held\nfor n in [1]:\n    held = gate.wait()")
         update = update_with(notebook, run_cell(notebook, "gate.open()"), "held: 1 of 1 done")
         assert cell_of(update) == cell_of(background[-1])
 

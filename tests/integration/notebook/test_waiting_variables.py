@@ -67,9 +67,9 @@ def far(two_nodes: Notebook) -> Notebook:
         ("got = holder['reader'].read()", True),
         ("got = rustray.map(first, [0])[0]", True),
         ("got = rustray.get(rustray.remote(first).remote(0))", True),
-        ("%%remote --map 'x in field[:1]' -o got\nint(x)", True),
+        ("%%remote --map -o got\nfor x in field[:1]:\n    int(x)", True),
         ("%%remote\ngot = first(0)", False),
-        ("%%remote --map 'i in [0]' -o got\nfirst(i)", False),
+        ("%%remote --map -o got\nfor i in [0]:\n    first(i)", False),
         ("%%remote -w near -o got\ngot = first(0)", False),
     ],
 )
@@ -184,7 +184,7 @@ def test_a_lost_value_is_an_error_and_its_cell_does_not_run_again(far: Notebook,
     ok(far, "%%remote\nfetched = np.full(500_000, 7.0)")
     ok(far, "fetched[0]")
     ok(far, LOSE_NODE)
-    for reader in ("first(0)", "%%remote\nfirst(0)", "%%remote --map 'i in [0]'\nfirst(i)"):
+    for reader in ("first(0)", "%%remote\nfirst(0)", "%%remote --map\nfor i in [0]:\n    first(i)"):
         error = far.run(reader).error
         assert "`field` of split is lost" in error and "%rustray get --old field" in error
     assert (tmp_path / "runs").read_text() == "x"
@@ -223,7 +223,7 @@ def test_leaving_the_cluster_names_the_waiting_variables(far: Notebook) -> None:
 
 
 def test_the_cache_hashes_a_waiting_value_where_it_is(far: Notebook) -> None:
-    cell = "%%remote --map 'i in range(2)' -o got --cache\nfirst(i)"
+    cell = "%%remote --map -o got --cache\nfor i in range(2):\n    first(i)"
     assert "from the cache" not in far.run(cell).card
     ok(far, "field = np.ones(500_000)")
     ok(far, DOUBLE)
@@ -237,7 +237,7 @@ def test_a_generator_in_a_waiting_value_gives_new_numbers(far: Notebook) -> None
     ok(far, "%%remote\nsim = {'rng': np.random.default_rng(1), 'data': np.ones(500_000)}")
     drawn = [ok(far, "%%remote\nsim['rng'].random()") for _cell in range(2)]
     assert drawn == [ok(far, f"float(np.random.default_rng(1).random(2)[{at}])") for at in range(2)]
-    ok(far, "%%remote --map 'i in range(8)' -o got\nsim['rng'].random()")
+    ok(far, "%%remote --map -o got\nfor i in range(8):\n    sim['rng'].random()")
     assert ok(far, "len(set(got))") == "8"
 
 
@@ -302,7 +302,7 @@ def test_a_table_exists_once(notebook: Notebook) -> None:
     for number, column in enumerate("xyz", 1):
         assert notebook.run(f"%%remote\ndf['{column}'] = df.a + {number}").text["stderr"] == ""
         assert ok(notebook, f"bool((df.{column} == df.a + {number}).all())") == "True"
-    ok(notebook, "%%remote --map 'i in range(2)'\nlen(df)")
+    ok(notebook, "%%remote --map\nfor i in range(2):\n    len(df)")
     eventually(lambda: ok(notebook, STORED_MB) == "52")
     assert ok(notebook, "len([row for row in state.list_objects() if row['object_size'] > 1e6])") == "4"
     ok(notebook, "df.iloc[7, 1] = 5.0")
@@ -340,8 +340,8 @@ def test_a_random_day_with_a_second_node(two_nodes: Notebook, seed: int) -> None
     [
         "%%remote\nlen(table)",
         "%%remote --cache\nlen(table)",
-        "%%remote --map 'i in range(2)' --name saved\nlen(table)",
-        "%%remote --map 'i in range(2)' --cache\nsize(i)",
+        "%%remote --map --name saved\nfor i in range(2):\n    len(table)",
+        "%%remote --map --cache\nfor i in range(2):\n    size(i)",
         "rustray.map(functools.partial(len_of, table), range(2), cache=True);",
         "rustray.get(rustray.remote(size).remote(0))",
     ],

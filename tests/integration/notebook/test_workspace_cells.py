@@ -203,7 +203,7 @@ def test_ranks_give_lists_and_equal_output_appears_once(notebook: Notebook) -> N
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ("-w w --map 'x in [1]'", "--map cannot be combined with -w"),
+        ("-w w --map", "--map cannot be combined with -w"),
         ("-w w --cache", "--cache cannot be combined with -w"),
         ("--ranks 2", "--ranks needs a workspace"),
         ("-w w --ranks 2", "has ranks=None, not 2"),

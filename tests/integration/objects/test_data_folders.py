@@ -1,4 +1,4 @@
-"""The data folders of all releases since 0.8 stay readable. tests/data_folders/write.py wrote them."""
+"""Durable values stay readable since 0.8, and saved runs since 0.10. tests/data_folders/write.py wrote them."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import rustray
 from tests.support import ROOT
 
 ARCHIVES = sorted(ROOT.glob("tests/data_folders/*.zip"))
+WITH_OLD_RUNS = "0.8.0", "0.9.0"
 
 
 def test_this_version_has_a_data_folder() -> None:
@@ -55,4 +56,10 @@ def test_a_failed_run(archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyP
     shutil.unpack_archive(archive, tmp_path)  # the files get the present time, so the run has not expired
     assert not any(b"rustray._" in file.read_bytes() for file in tmp_path.glob("runs/*/*/values"))
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
-    subprocess.run([sys.executable, "-c", READ_RUN], check=True)
+    before = {file: file.read_bytes() for file in tmp_path.glob("runs/*/*/*")}
+    reading = subprocess.run([sys.executable, "-c", READ_RUN], capture_output=True, text=True, check=False)
+    if archive.stem in WITH_OLD_RUNS:
+        assert "Use RustRay 0.10.0" in reading.stderr
+        assert {file: file.read_bytes() for file in before} == before
+    else:
+        assert reading.returncode == 0, reading.stderr

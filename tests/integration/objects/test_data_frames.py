@@ -9,6 +9,7 @@ import rustray
 from rustray._pickling.serialization import copies
 from rustray._runtime.client.session import current
 from tests.support import eventually
+from tests.support.loops import collected
 from tests.support.notebook import Notebook
 
 pd = pytest.importorskip("pandas")
@@ -135,7 +136,7 @@ def test_a_stored_variable_is_freed_when_the_notebook_deletes_it(notebook: Noteb
     large = "sorted(row['object_id'] for row in state.list_objects() if row['object_size'] > 7e6)"
     assert notebook.run("%%remote\nseries.sum()").value == "np.float64(499999500000.0)"
     first = notebook.run(large).value
-    assert notebook.run("%%remote --map 'n in range(2)'\nint(series[0] + n)").value == "[0, 1]"
+    assert collected(notebook, "for n in range(2): int(series[0] + n)") == "[0, 1]"
     assert notebook.run(large).value == first != "[]"
     notebook.run("del series")
     eventually(lambda: notebook.run(large).value == "[]")

@@ -101,8 +101,8 @@ def test_a_map_of_a_notebook_needs_nothing_from_it(cluster: Cluster, server: Con
         )
         gate.wait_for_waiters(2)  # so no worker reads a variable before the gateway is disconnected
         notebook.run(
-            "%%remote -b --map 'x in inputs' -o sums --name sweep\n"
-            "print('element')\ntick(runs)\nsums = int(x[0] + large[-1]) + len(names)"
+            "%%remote -b --map -o sums --name sweep\nfor x in inputs:\n"
+            "    print('element')\n    tick(runs)\n    sums = int(x[0] + large[-1]) + len(names)"
         )
         with disconnected(server):
             gate.open()

@@ -162,4 +162,7 @@ def test_methods_of_the_notebook_see_what_the_cell_assigns(notebook):
 def test_a_cell_gets_the_submodules_that_the_notebook_has_imported(notebook):
     notebook.run("import xml.dom.minidom, wsgiref.util")
     assert notebook.run("%%remote\nxml.dom.minidom.parseString('<a/>').firstChild.tagName").value == "'a'"
-    assert notebook.run("%%remote --map 'i in [0]'\nwsgiref.util.is_hop_by_hop('x')").value == "[False]"
+    assert (
+        notebook.run("%%remote --map -o hops\nfor i in [0]:\n    wsgiref.util.is_hop_by_hop('x')\nhops").value
+        == "[False]"
+    )

@@ -115,8 +115,8 @@ logger.add({str(tmp_path / "loguru")!r}, format="{{level}} {{line}} {{extra}} {{
 logger.level("FIT", 33)
 bound = logger.bind(run=7)
 """)
-        body = "logging.info('fitted %d', i)\nbound.log('FIT', 'fitted {}', i)"
-        assert "fitted 1" in repr(notebook.run(f"%%remote --map 'i in [1]'\n{body}"))
+        body = "logging.info('fitted %d', i); bound.log('FIT', 'fitted {}', i)"
+        assert "fitted 1" in repr(notebook.run(f"%%remote --map\nfor i in [1]:\n    {body}"))
         assert "fitted 2" in repr(notebook.run(f"%%remote\ni = 2\n{body}"))
     finally:
         notebook.close()

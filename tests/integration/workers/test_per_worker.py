@@ -227,5 +227,6 @@ def test_cells(notebook: Notebook) -> None:
     notebook.run("model = rustray.per_worker(int, 'x')")
     assert notebook.run("%%remote\nmodel()").kind == "TaskError(ValueError)"
     assert (
-        "could not be set up" in notebook.run("%%remote --map 'n in range(99)' --keep-errors\nmodel()").error
+        "could not be set up"
+        in notebook.run("%%remote --map --keep-errors\nfor n in range(99):\n    model()").error
     )

@@ -18,7 +18,6 @@ from typing import Any
 
 from rustray._base.text import clock, short_duration
 from rustray._maps.driver.inputs import InputChunk, Inputs
-from rustray._maps.driver.options import Resume
 from rustray._maps.driver.spec import RunSpec
 from rustray._maps.records import Chunk, Origin, Outcome, Piece
 from rustray._maps.saved.entries import SavedElement
@@ -46,9 +45,9 @@ class SavedCellValues(SavedMapValues):
     def _can_defer_hashing(self, spec: RunSpec) -> bool:
         return False  # one call of the cell server does all
 
-    def _open(self, resume: Resume, inputs: Inputs, *, uses_cache: bool) -> None:
+    def _open(self, inputs: Inputs, *, uses_cache: bool) -> None:
         self._lookup.fingerprint().ignorable.update(self._cell.global_generators)
-        super()._open(resume, inputs, uses_cache=uses_cache)
+        super()._open(inputs, uses_cache=uses_cache)
 
     def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
         """Return the cell's only chunk. Its element stays in the chunk even after a hit."""

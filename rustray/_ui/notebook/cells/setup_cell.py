@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 from rustray._base.errors import OptionError
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.code.library_settings import notebook_settings
+from rustray._cells.kernel.cell import cell_id
 from rustray._cells.kernel.cell_inputs import fetch_for_kernel, remind
 from rustray._cells.options import RemoteOptions
 from rustray._integrations import worker_setup
 from rustray._runtime.api.setup import add_step
-from rustray._ui.notebook.cells.cell import cell_id
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

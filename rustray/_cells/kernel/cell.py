@@ -26,7 +26,7 @@ FIRST_LINE_CHARS = 40
 class Cell(NamedTuple):
     """A cell in the kernel: what its syntax shows, the name of its run, and the record for its worker.
 
-    For a plain loop, `code` describes only the part of the workers, and `loop` is its `for` line. `description` is
+    For a loop, `code` describes only the part of the workers, and `loop` is its `for` line. `description` is
     the `desc` of its progress bar.
     """
 
@@ -44,21 +44,13 @@ class Cell(NamedTuple):
         line = self.description or self.loop or self.input.source.strip().partition("\n")[0]
         return line if len(line) <= FIRST_LINE_CHARS else f"{line[: FIRST_LINE_CHARS - 1]}…"
 
-    def work(
-        self,
-        identity: str,
-        kind: Build,
-        options: MapOptions,
-        *,
-        is_named: bool = False,
-        spreads: bool = False,
-    ) -> Work:
-        """Complete the input. `kind` is the class that runs it. A cell `spreads` its input over several `--map`."""
+    def work(self, identity: str, kind: Build, options: MapOptions, *, is_named: bool = False) -> Work:
+        """Complete the input. `kind` is the class that runs it."""
         cell = self.input
         values: dict[str, object] = {"-o": cell.wanted, "the seed": options.seed}
-        if cell.target:  # a saved value writes into the variables that its code had
-            values[COLLECTED] = cell.body and cell.body.form
-        if cell.body is not None:  # the saved runs of 0.8 and 0.9 have this hash
+        if cell.body:
+            values[COLLECTED] = cell.body.form  # a saved value writes into the variables that its code had
+            # Version 0.10 has also saved runs of `--map 'x in xs'`, whose rows have no writes.
             values["-o"] = cell.wanted, "with writes"
         is_cached = cell.rules and cell.rules.cache
         if is_cached:
@@ -78,7 +70,7 @@ class Cell(NamedTuple):
             variables=_hashed_variables(cell),
             values=values,
             settings=read_settings(),
-            depends_on=options.dependencies(spreads=spreads),
+            depends_on=options.dependencies(spreads=False),
             ignore=options.ignore,
             unread=Unread(cell.space, cell.own),
         )

@@ -1,4 +1,4 @@
-"""`%%remote --map`: runs a cell as the elements of a map."""
+"""Runs the iterations of a loop as the elements of a map."""
 
 from __future__ import annotations
 
@@ -7,39 +7,38 @@ import contextlib
 import dataclasses
 import functools
 import inspect
-import itertools
 import time
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import OptionError
 from rustray._base.model.options import TaskOptions
 from rustray._base.text.hidden_names import UNNAMED, with_user_names
-from rustray._cells.code.carried_variables import element_variables
-from rustray._cells.code.cell_source import CellCode, read_cell
+from rustray._cells.code.cell_source import CellCode
 from rustray._cells.duplicates import DuplicateRunError
-from rustray._cells.kernel.cell_inputs import fetch_for_kernel, for_map, remind
+from rustray._cells.kernel.cell import Cell, cell_id, cell_number
 from rustray._cells.kernel.named_cells import named_cells
+from rustray._cells.kernel.process_state import note_mlflow_run, note_pyro_parameters, note_settings
 from rustray._cells.kernel.replays import Replays
 from rustray._cells.kernel.uploads import showing_upload
 from rustray._cells.kernel.waiting import waiting_table
-from rustray._cells.options import MapClause, RemoteOptions
+from rustray._cells.options import RemoteOptions
 from rustray._cells.worker_cell import compiled
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.kernel.early_writes import EarlyWrites
 from rustray._loops.kernel.ending import ending_cell, raise_refusal, write_last_values
 from rustray._loops.kernel.handles import advising_on_handles
-from rustray._loops.kernel.loop_cell import CellElements, LoopCell, plan_writes
+from rustray._loops.kernel.loop_cell import CellElements, LoopCell
 from rustray._loops.kernel.output import output_in_order
 from rustray._loops.kernel.replay import Replay
 from rustray._loops.kernel.seeds import NotebookSeeds, kernel_history
 from rustray._loops.worker.async_cell import AsyncMappedCell
 from rustray._loops.worker.lastprivate import LastPrivate
 from rustray._loops.worker.mapped_cell import MappedCell
+from rustray._loops.worker.write_log import Body
 from rustray._maps.driver.card import MapCard
 from rustray._maps.driver.cpu_share import with_cpu_share
-from rustray._maps.driver.inputs import Inputs, combinations
 from rustray._maps.driver.new_run import new_run
 from rustray._maps.driver.options import MapOptions
 from rustray._maps.driver.run import MapRun, background_maps
@@ -47,11 +46,7 @@ from rustray._maps.random_numbers import Repeat, RepeatedElement
 from rustray._maps.records import Layout, Status
 from rustray._maps.results import MapResults
 from rustray._maps.state import MapState
-from rustray._pickling.serialization.shared_globals import SharedGlobals
 from rustray._runtime.client.session import Session
-from rustray._ui.notebook.cells.cell import Cell, cell_id, cell_number
-from rustray._ui.notebook.cells.process_state import note_mlflow_run, note_pyro_parameters, note_settings
-from rustray._ui.notebook.line_commands.connect import notebook_session
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -62,6 +57,7 @@ _BY_RESULTS = "the loop for "
 
 def run_loop_cell(
     shell: InteractiveShell,
+    session: Session,
     code: CellCode,
     options: RemoteOptions,
     *,
@@ -70,17 +66,20 @@ def run_loop_cell(
     repeat: Repeat,
     repeated: RepeatedElement | None,
 ) -> object:
-    """Run a cell with `--map` without an argument. For `repeat` and `repeated`, see `RunSpec`."""
-    session = notebook_session()
+    """Run a cell with `--map`. For `repeat` and `repeated`, see `RunSpec`."""
     seeds = NotebookSeeds(kernel_history, cell_id(shell) or code.source)
 
     def run_iterations(elements: CellElements) -> LastPrivate | None:
         note_settings(shell, elements.code)
         note_mlflow_run(elements.code, shell.user_ns)
-        if repeated is None and "seed" not in options.given:
+        note_pyro_parameters(elements.code, shell.user_ns, name)
+        if repeated is not None:
+            _repeat_iteration(shell, session, name, elements, options, repeat=repeat, repeated=repeated)
+            return None
+        if "seed" not in options.given:
             elements = elements._replace(seeds=seeds)
         with advising_on_handles(), seeds.advancing():
-            results = run_map(shell, session, name, elements, options, repeat=repeat, repeated=repeated)
+            results = run_map(shell, session, name, elements, options, repeat=repeat)
         return None if options.background else results._state.take_lastprivate()
 
     loop = LoopCell(
@@ -102,60 +101,6 @@ def run_loop_cell(
         seeds.end_cell()
 
 
-def run_map_cell(
-    shell: InteractiveShell,
-    session: Session,
-    cell: Cell,
-    options: RemoteOptions,
-    *,
-    repeat: Repeat,
-    repeated: RepeatedElement | None,
-) -> object:
-    """Run a cell with `--map 'x in xs'`, and return its value."""
-    code = cell.code
-    loops = options.loops
-    targets = {name for loop in loops for name in loop.names}
-    has_value = code.semicolon is None or bool(cell.input.from_value)
-    replay = None
-    if plan := plan_writes(shell, code, targets, options.wanted, has_value=has_value):
-        code = plan.code
-        cell.input.body = plan.body
-        if repeated is None:
-            replay = Replay(plan, _local_file(shell, cell.input.source))
-    for loop in loops:  # these expressions run in the kernel
-        expression = read_cell(loop.iterable, "--map")
-        fetch_for_kernel(shell, expression.tree.body)
-        remind(shell, expression.reads)
-    cell.input.target = ", ".join(loop.target for loop in loops)
-    cell.input.own = element_variables(code, targets)
-    for_map(shell, code, cell.input)
-    _check_independent(loops)
-    elements = CellElements(
-        code, cell.input, loops, functools.partial(_inputs, shell, loops, repeated), replay
-    )
-    results = run_map(shell, session, cell.name, elements, options, repeat=repeat, repeated=repeated)
-    table = waiting_table(shell.user_ns)
-    table.forget(options.wanted)
-    table.note_dropped(cell.name, code.binds.union(targets).difference(options.wanted))
-    return _cell_value(results, code, options)
-
-
-def _cell_value(results: MapResults[Any], code: CellCode, options: RemoteOptions) -> object:
-    shows_value = code.has_value and code.semicolon is None and not options.background
-    is_shown = shows_value and (not results or any(value is not None for value in results))
-    if options.wanted:
-        # As the value of the cell, the results would stay in `Out` after the user has deleted the variables.
-        if is_shown:
-            from IPython.display import display
-
-            display(results)
-        return None
-    if not is_shown:  # the card is enough
-        results = _results(results._state, 0, options)
-        vars(results)["_ipython_display_"] = lambda: None
-    return results
-
-
 def _results(state: MapState, column: int, options: RemoteOptions) -> MapResults[Any]:
     results = MapResults[Any](state, column)
     return results if options.background else results._as_list()
@@ -166,27 +111,11 @@ def _local_file(shell: InteractiveShell, source: str) -> str:
     return str(shell.compile.cache(source, cell_number(shell)))
 
 
-def _check_independent(loops: Sequence[MapClause]) -> None:
-    """A later loop would read the notebook's variable, and not the variable of an earlier loop."""
-    for outer, inner in itertools.combinations(loops, 2):
-        if used := [name for name in read_cell(inner.iterable, "--map").reads if name in outer.names]:
-            raise OptionError(
-                f"%%remote: a second --map cannot use `{used[0]}` of an earlier --map. Make a list of all pairs, and "
-                f"write --map '{outer.target}, {inner.target} in pairs'."
-            )
-
-
 def _dependency(shell: InteractiveShell, word: str) -> object:
-    """Read `--depends-on`. A word is a path, or the name of a function with one argument for each `--map`."""
+    """Read `--depends-on`. A word is a path, or the name of a function that gets an input."""
     if inspect.isfunction(function := shell.user_ns.get(word)):
         return function
     return word
-
-
-def _input_names(loops: Sequence[MapClause]) -> tuple[str, ...]:
-    if len(loops) > 1:
-        return tuple(loop.target for loop in loops)
-    return tuple(map(with_user_names, loops[0].names))
 
 
 def _outputs(cell: Cell) -> tuple[str, ...]:
@@ -219,27 +148,18 @@ def _identity(shell: InteractiveShell, name: str, options: RemoteOptions, elemen
     """Return the name under which resume finds the runs of a cell, or "". Its number changes with each run."""
     if options.name is not None or options.wanted:
         return name
-    plan = elements.replay.plan if elements.replay else None
+    plan = elements.replay.plan
     if cell_id(shell) or plan is None or not plan.results:
         return cell_id(shell)
     results = list(map(with_user_names, plan.results))
     if UNNAMED in results:  # nothing distinguishes it from the comprehension of another cell
         return ""
     repaired = ""
-    if elements.line and options.map_options.get("resume"):
+    if options.map_options.get("resume"):
         repaired = waiting_table(shell.user_ns).replays.failed_identity(elements.line, plan.results)
     if repaired.startswith(_BY_RESULTS):
         return repaired
     return _BY_RESULTS + ", ".join(results)
-
-
-def _inputs(shell: InteractiveShell, loops: Sequence[MapClause], repeated: RepeatedElement | None) -> Inputs:
-    if repeated is not None:
-        return Inputs([repeated.input])
-    iterables = [shell.ev(loop.iterable) for loop in loops]
-    return Inputs(
-        iterables[0] if len(iterables) == 1 else combinations(iterables, SharedGlobals((shell.user_ns,)))
-    )
 
 
 def _new_run(
@@ -255,7 +175,6 @@ def _new_run(
     """Check the options, get the inputs, and take the snapshot."""
     cell = Cell(elements.code, name, elements.input, elements.line, elements.description)
     is_named = options.name is not None
-    loops = elements.clauses
     given = {**options.map_options, "block": cell.input.is_blocking}
     if "depends_on" in given:
         given["depends_on"] = [_dependency(shell, word) for word in given["depends_on"]]
@@ -276,30 +195,29 @@ def _new_run(
     identity = _identity(shell, name, options, elements)
     if not identity and map_options.resume:
         raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
-    if map_options.resume and elements.replay:
+    if map_options.resume:
         waiting_table(shell.user_ns).replays.check_resume(identity, elements.replay.growing)
     code = compiled(cell.input.source, cell.input.file, cell.input.target, cell.input.body)
     has_await = code.co_flags & inspect.CO_COROUTINE
     # The worker of an async map ends with the map, and a debugger needs it.
     is_async = bool(has_await) and repeated is None
     # A background loop leaves the other CPUs to the next cells.
-    if elements.line and map_options.block and not is_async and "num_cpus" not in options.task_options:
+    if map_options.block and not is_async and "num_cpus" not in options.task_options:
         task_options = with_cpu_share(session, task_options, inputs.expected)
     cell_class = AsyncMappedCell if is_async else MappedCell
-    work = cell.work(identity, cell_class, map_options, is_named=is_named, spreads=len(loops) > 1)
-    if elements.replay:
-        work = dataclasses.replace(work, writes=elements.replay.planned(shell.user_ns))
+    work = cell.work(identity, cell_class, map_options, is_named=is_named)
+    work = dataclasses.replace(work, writes=elements.replay.planned(shell.user_ns))
     if elements.seeds:
         elements.seeds.choose(identity, cell.input, has_await=is_async)
         work = dataclasses.replace(work, loop_seeds=elements.seeds)
     layout = Layout(
         name,
         inputs.total,
-        inputs=_input_names(loops),
+        inputs=tuple(map(with_user_names, elements.clause.names)),
         outputs=_outputs(cell),
         may_skip=cell.code.may_skip,
         first_line=cell.first_line,
-        collected=cell.input.body.collected if cell.input.body else None,
+        collected=elements.body.collected,
         loop=cell.loop,
     )
     return new_run(
@@ -330,18 +248,37 @@ def _add_replay(
 
 
 @contextlib.contextmanager
-def _showing_output(state: MapState, replay: Replay | None) -> Iterator[None]:
-    """Let a plain loop in the foreground show its output in order. Other runs label their lines."""
-    if not (state.layout.loop and replay and replay.plan) or replay.is_in_background:
+def _showing_output(state: MapState, replay: Replay, body: Body) -> Iterator[None]:
+    """Let a loop in the foreground show its output in order. A background loop labels its lines."""
+    if replay.is_in_background:
         yield
         return
-    with output_in_order(state, follows_replay=replay.plan.body.has_ordered_output) as output:
-        if replay.plan.body.has_ordered_output:
+    with output_in_order(state, follows_replay=body.has_ordered_output) as output:
+        if body.has_ordered_output:
             replay.show_output = output.reach
         try:
             yield
         finally:
             replay.show_output = None
+
+
+def _repeat_iteration(
+    shell: InteractiveShell,
+    session: Session,
+    name: str,
+    elements: CellElements,
+    options: RemoteOptions,
+    *,
+    repeat: Repeat,
+    repeated: RepeatedElement,
+) -> None:
+    """Run an iteration for a debugger. Its writes are not replayed."""
+    with advising_on_handles():
+        run = _new_run(shell, session, name, elements, options, repeat=repeat, repeated=repeated)
+    elements.input.variables.clear()  # the traceback keeps this frame
+    run.run()
+    raise_refusal(run.state)
+    MapResults[Any](run.state).wait()
 
 
 def run_map(
@@ -352,15 +289,13 @@ def run_map(
     options: RemoteOptions,
     *,
     repeat: Repeat,
-    repeated: RepeatedElement | None,
 ) -> MapResults[Any]:
     """Run the map, replay its writes, assign the variables of `-o`, and return the values of the elements."""
     wanted = options.wanted
     block = not options.background
-    note_pyro_parameters(elements.code, shell.user_ns, name)
     replays = waiting_table(shell.user_ns).replays
     try:
-        run = _new_run(shell, session, name, elements, options, repeat=repeat, repeated=repeated)
+        run = _new_run(shell, session, name, elements, options, repeat=repeat, repeated=None)
     except DuplicateRunError as error:
         replays.note_repeated(error.own_run)
         raise
@@ -368,17 +303,12 @@ def run_map(
     state = run.state
     for note in elements.notes:
         state.note(note)
-    early = None
-    ending: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
-    if replay := elements.replay:
-        _add_replay(replays, state, replay, options, identity=_identity(shell, name, options, elements))
-        ending = ending_cell(state, replay, shell.user_ns)
-        if state.layout.loop:
-            early = EarlyWrites(state, replay, shell.user_ns)
+    replay = elements.replay
+    _add_replay(replays, state, replay, options, identity=_identity(shell, name, options, elements))
+    early = EarlyWrites(state, replay, shell.user_ns)
     try:
-        with ending, _showing_output(state, replay):
-            use_values = functools.partial(write_last_values, state, early, shell.user_ns)
-            run.run(use_values, early.step if early else None)
+        with ending_cell(state, replay, shell.user_ns), _showing_output(state, replay, elements.body):
+            run.run(functools.partial(write_last_values, state, early, shell.user_ns), early.step)
     finally:
         results = _results(state, 0, options)
         if options.name is not None or not (block and state.is_success):
