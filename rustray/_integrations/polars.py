@@ -8,8 +8,10 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import polars
+from polars.dataframe.group_by import DynamicGroupBy, GroupBy, RollingGroupBy
 
 from rustray._integrations import SMALL_BYTES, Reduced, Reducer
+from rustray._integrations.iterables import LibraryIterable
 from rustray.stable import stable_name
 
 if TYPE_CHECKING:
@@ -85,3 +87,9 @@ def _polars(
         if known["SORTED_ASC"] or known["SORTED_DESC"]:
             frame = frame.with_columns(frame[name].set_sorted(descending=known["SORTED_DESC"]))
     return frame.to_series() if is_series else frame
+
+
+def describe_iterable(value: object) -> LibraryIterable | None:
+    if not isinstance(value, GroupBy | DynamicGroupBy | RollingGroupBy):
+        return None
+    return LibraryIterable(are_groups=True, by=vars(value).get("by"))

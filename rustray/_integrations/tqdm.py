@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import sys
+
+import tqdm
 from tqdm import std, utils
 
 from rustray._base import patches
 from rustray._integrations import NotSendable, Reduced, Reducer
+from rustray._integrations.iterables import Wrapper
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -26,3 +30,11 @@ def set_up_worker() -> None:
         patches.replace(notebook, name, std.tqdm)
     for name in "trange", "tnrange":
         patches.replace(notebook, name, std.trange)
+
+
+def find_wrapper(function: object) -> Wrapper | None:
+    if function is tqdm.tqdm_notebook or (isinstance(function, type) and issubclass(function, std.tqdm)):
+        return Wrapper.BAR
+    # Each frontend has its own shortcut, such as `tgrange`, and calls it `trange` too.
+    shortcut = getattr(sys.modules.get(function.__module__), "trange", None)
+    return Wrapper.RANGE_BAR if function is shortcut or function is tqdm.tnrange else None

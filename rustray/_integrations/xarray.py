@@ -6,8 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 import xarray
+from xarray.core.groupby import DataArrayGroupBy, DatasetGroupBy
 
 from rustray._integrations import SettingsAccess
+from rustray._integrations.iterables import LibraryIterable
 
 _xarray: Any = xarray  # these two functions have no types
 
@@ -40,3 +42,7 @@ class OpenedVariables:
             if self._digest(variable.values) == self._in_file[key]:
                 data = unread._data
         return variable.dims, data, variable.attrs, variable.encoding
+
+
+def describe_iterable(value: object) -> LibraryIterable | None:
+    return LibraryIterable(are_groups=True) if isinstance(value, DataArrayGroupBy | DatasetGroupBy) else None

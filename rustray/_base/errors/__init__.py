@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from rustray._base.errors.task_error import Frame, RustRayError, TaskError
 
@@ -210,12 +210,22 @@ class RuntimeEnvSetupError(RustRayError):
     """The runtime environment of a job, task or actor could not be prepared."""
 
 
+class Unsendable(NamedTuple):
+    """An object without advice of its own: the message without the general advice, and the name of its class."""
+
+    problem: str
+    kind: str
+
+
 class SerializationError(RustRayError, TypeError, ValueError):
     """A value cannot be sent to another process. `reason` is pickle's error.
 
     `path` leads from the value to the part that cannot be pickled, such as "['db'].conn"; "" for the value itself.
     `library` is the installed package that has this part as a variable of a module, or "".
     """
+
+    _unsendable: Unsendable | None = None
+    _is_input = False
 
     def __init__(self, message: str, *, path: str = "", reason: str = "", library: str = "") -> None:
         super().__init__(message)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterator
 
 from rustray._base.errors import OptionError, SerializationError, TaskError
-from rustray._pickling.serialization.unpicklable import FOR_TASKS
+from rustray._integrations import class_name
 
 FOR_VARIABLE = (
     "Open or create this object inside the loop. To do that only once in each worker, put %%remote --setup above "
@@ -22,12 +23,11 @@ def advising_on_handles() -> Iterator[None]:
     try:
         yield
     except SerializationError as error:
-        if isinstance(error, TaskError) or not str(error).endswith(FOR_TASKS):
+        if isinstance(error, TaskError) or error._unsendable is None:
             raise
-        problem = str(error).removesuffix(FOR_TASKS)
         advice = FOR_VARIABLE
-        if "DirEntry" in error.reason:
+        if error._unsendable.kind == class_name(os.DirEntry):
             advice = FOR_SCANDIR
-        elif problem.startswith("input "):
+        elif error._is_input:
             advice = FOR_INPUT
-        raise OptionError(f"%%remote --map cannot send {problem}{advice}") from None
+        raise OptionError(f"%%remote --map cannot send {error._unsendable.problem} {advice}") from None

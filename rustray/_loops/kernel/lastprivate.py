@@ -52,7 +52,7 @@ def leave_variables(
     unchanged = unwritten - lastprivate_names(plan, kept=kept)
     last_input = {
         variable: value
-        for variable, value in inputs.bound(inputs.last).items()
+        for variable, value in inputs.target.bound(inputs.last).items()
         if value is not UNKNOWN and variable in unchanged
     }
     space.update(last_input)

@@ -65,9 +65,9 @@ def test_other_runs_get_no_advice_on_cpus(change: dict[str, Any]) -> None:
     assert notes_for(**change) == []
 
 
-def test_a_handle_as_an_input_gets_advice_for_loops() -> None:
-    with pytest.raises(OptionError, match=r"input 0 of cell_1: .* Loop over paths"), advising_on_handles():
-        serialize(threading.Lock(), "input 0 of cell_1")
+def test_a_handle_gets_advice_for_loops_whatever_its_name() -> None:
+    with pytest.raises(OptionError, match=r"input table: .*object\. Open or create"), advising_on_handles():
+        serialize(threading.Lock(), "input table")
 
 
 def test_the_advice_for_a_special_object_stays() -> None:

@@ -42,7 +42,7 @@ class InputsNotebook(LocalNotebook):
 )
 def test_which_inputs_are_fixed(iterable: str, length: int | None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inputs, "COUNTED_INPUTS", 20)
-    monkeypatch.setattr(inputs, "MAX_FOLDS", 8)
+    monkeypatch.setattr("rustray._integrations.sklearn.MAX_FOLDS", 8)
     notebook = InputsNotebook(SETUP)
     notebook.run_loop(f"out = []\nfor x in {iterable}:\n    out.append(repr(x))")
     assert notebook.space["out"] == list(map(repr, eval(iterable, notebook.space)))

@@ -139,9 +139,10 @@ def differences(before: Parts, now: Parts) -> list[str]:
     """Return the reasons for a miss of the cache, such as ["`load` has changed"]."""
     reasons = [f"{title_of(part)} has changed" for part in differing(before, now)]
     if not reasons:
-        reasons += [f"{title_of(part)} is new" for part in now if part not in before]
-        reasons += [f"{title_of(part)} is no longer used" for part in before if part not in now]
-        reasons = [reason for reason in reasons if reason.startswith(SOURCES)] or reasons
+        changes = {part: "is new" for part in now if part not in before}
+        changes |= {part: "is no longer used" for part in before if part not in now}
+        sources = [part for part in changes if part.startswith(SOURCES)]
+        reasons = [f"{title_of(part)} {changes[part]}" for part in sources or changes]
     return list(dict.fromkeys(reasons))
 
 
