@@ -88,7 +88,7 @@ def is_drawing(value: object, levels: int = LEVELS) -> bool:
 
 def show_closed(value: object) -> None:
     """Show the closed figures in a value."""
-    if not host.is_worker:
+    if value is None or not host.is_worker:
         return
     managers = (manager for manager in Gcf.get_all_fig_managers() if isinstance(manager, FigureManager))
     open_figures = {id(manager.canvas.figure) for manager in managers}

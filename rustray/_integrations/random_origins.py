@@ -21,6 +21,8 @@ FOLLOWED_BYTES = 32 << 20
 """Draws are followed for this many bytes of output, which takes about 0.1 s."""
 REWOUND_BLOCKS = 64
 """A seed from before the first look is found after so many blocks of 624 words, which takes about 20 ms."""
+FEW_WORDS = 8
+"""A new kernel has drawn about one word before the first look, and the import of a library may draw another one."""
 _CHUNK_BYTES = 16 << 10
 _LARGEST_TORCH_SEED = 2**42
 _LARGEST_NUMPY_SEED = 2**96
@@ -46,7 +48,9 @@ class SeedOrigins:
     """Follows the global generators of this process. Create it as early as possible."""
 
     def __init__(self) -> None:
-        self._first_look: _State | None = random.getstate()[1]
+        state = random.getstate()[1]
+        self._first_look: _State | None = state
+        self._was_fresh = state[_WORDS] % _WORDS <= FEW_WORDS
         # The last unseeded state of each module. It is None once the generator has left that sequence.
         self._unseeded: dict[str, _State | None] = {}
 
@@ -57,6 +61,16 @@ class SeedOrigins:
         if module == "numpy.random":
             return self._judge_numpy(sys.modules[module].get_bit_generator())
         return Seeded.NO if has_system_seed(sys.modules[module].default_generator) else Seeded.YES
+
+    def may_overlook_seed(self, module: str) -> bool:
+        """Return whether a seed is plausible in spite of `Seeded.NO`.
+
+        A large seed of PyTorch looks like its own. Many draws before the first look hide a seed of `random`, but they
+        also move its position away from the start of a block.
+        """
+        if module == "random":
+            return not self._was_fresh
+        return module != "numpy.random"
 
     def _judge_python(self) -> Seeded:
         if (first := self._first_look) is not None:

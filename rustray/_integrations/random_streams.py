@@ -75,7 +75,7 @@ class _NumPy:
         self._at_start = self._memory.raw
 
     def has_changed(self) -> bool:
-        return self._memory.raw != self._at_start
+        return self._memory.raw != self._at_start or self._module.get_bit_generator() is not self._bits
 
 
 class _PyTorch:

@@ -170,6 +170,22 @@ def test_a_cached_cell_with_other_inputs_gets_new_numbers(notebook: Notebook, in
     assert set(run(notebook, source).values).isdisjoint(control.values)
 
 
+def test_rare_draws_repeat_with_a_seed_that_is_not_certain() -> None:
+    def rare_draws(options: str = "") -> list[float]:
+        source = cell(f"i % 999 == 998 and ({BOTH})", options, inputs="range(6000)")
+        assert not notebook.run(source).error
+        return value_of(notebook, "list(filter(None, out))")
+
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(f"{SETUP}\nrandom.seed(3)\nrandom.randbytes(10**6)\nstate = random.getstate()")
+        notebook.run(OPEN)
+        restore = "random.setstate(state)\nnp.random.set_state(np.random.RandomState(1).get_state())"
+        notebook.run(restore)
+        expected = rare_draws()
+        notebook.run(restore)
+        assert rare_draws("--concurrency 1") == expected and len(set(expected)) == 6
+
+
 def test_new_kernels() -> None:
     """`random` gets its seed before the extension is loaded. NumPy has none."""
     seeded = []

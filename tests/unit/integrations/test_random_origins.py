@@ -45,3 +45,15 @@ def test_code_before_and_after_the_first_look(before: str, after: str, python: S
     for _ in range(2):
         assert origins.is_seeded("random") is python
         assert origins.is_seeded("numpy.random") is numpy
+
+
+def test_the_seeds_that_the_verdict_may_overlook() -> None:
+    random.random()
+    origins = SeedOrigins()
+    random.randbytes(1000)
+    assert list(filter(origins.may_overlook_seed, ["random", "numpy.random", "torch"])) == ["torch"]
+
+    random.seed(0)
+    random.randbytes(10**6)
+    origins = SeedOrigins()
+    assert origins.is_seeded("random") is Seeded.NO and origins.may_overlook_seed("random")

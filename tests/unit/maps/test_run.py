@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import ast
+import contextlib
 import functools
 import gc
+import math
 import socket
 import weakref
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
 import rustray
+from rustray._base.errors.error_packing import pack_error
 from rustray._base.model.options import TaskOptions
 from rustray._maps import progress
 from rustray._maps.driver import feeder
@@ -25,6 +28,7 @@ from rustray._maps.driver.run import MapRun
 from rustray._maps.driver.spec import OwnerSite, RunSpec, Work
 from rustray._maps.records import Chunk, Layout, Origin, Outcome, Piece, Report, Status
 from rustray._maps.results import MapResults
+from rustray._maps.saved.lookup import describer, map_values
 from rustray._maps.saved.records import NewHashes, Saved
 from rustray._maps.state import MapState
 from rustray._maps.tracker import Conclusion
@@ -32,7 +36,7 @@ from rustray._maps.worker.batch import FunctionCaller
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.node_backend import NodeBackend
 from rustray._runtime.client.session import Session
-from rustray._runtime.fingerprints.values.fingerprints import Subject
+from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Subject
 from rustray.errors import ActorDiedError, OptionError, SessionError
 
 
@@ -160,6 +164,101 @@ def test_a_loop_reads_few_inputs_ahead_and_frees_them(
     assert owner.most_waiting <= 20
     assert owner.last_label == "iteration 99"
     assert (run.state.inputs[99] is texts[99]) is (container is list)
+
+
+class HashingOwner(ScriptedOwner):
+    """Collects the hashes of the inputs. `early` counts those that have arrived before its last report."""
+
+    def __init__(self, *script: Report | BaseException) -> None:
+        super().__init__(*script)
+        self.names: list[object] = []
+        self.early = 0
+
+    def add(self, chunk: Chunk) -> None:
+        if chunk.description is not None:
+            self.describe(chunk.description)
+
+    def describe(self, description: NewHashes) -> bool:
+        self.names += [name for inputs in description.inputs for name in inputs.names]
+        return True
+
+    def report(self, received: int, timeout: float) -> Report:
+        if not timeout and "stop" not in self.calls:
+            return Report()
+        self.early = len(self.names)
+        return super().report(received, timeout)
+
+
+TEXTS = ["a", ("b", 1), ["c"], "d"]
+
+
+@pytest.fixture
+def stays_young(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(describer, "YOUNG_LOOP_S", math.inf)
+    monkeypatch.setattr(describer.saver, "SAVE_S", 0.0)
+    monkeypatch.setattr(describer, "SLOW_SHARE", 0.0)
+    monkeypatch.setattr(describer, "HASHING_S", math.inf)
+
+
+def run_loop(
+    session: Session, owner: ScriptedOwner, values: Iterable[object], *, resume: bool = False
+) -> None:
+    inputs = Inputs(values, expected=4)
+    work = Work(Subject("fit", abs), abs, functools.partial(FunctionCaller, False), content=b"fit")
+    layout = Layout("fit", inputs.total, expected=4, loop="for text in texts")
+    spec = RunSpec(work, inputs, layout, TaskOptions(), MapOptions(resume=resume))
+    with contextlib.suppress(KeyboardInterrupt):
+        MapRun(session, spec, OwnerSite(lambda *_request: owner, is_detached=True)).run()
+
+
+def succeeding() -> HashingOwner:
+    return HashingOwner(finished(range(2)), finished(range(2, 4), Status.DONE))
+
+
+@pytest.mark.usefixtures("stays_young")
+@pytest.mark.parametrize("container", [list, iter])
+def test_a_young_loop_that_succeeds_hashes_no_constant(
+    session: Session, monkeypatch: pytest.MonkeyPatch, container: type
+) -> None:
+    monkeypatch.delattr(Fingerprint, "key_of_value")
+    owner = succeeding()
+    run_loop(session, owner, container(["a", ("b", 1), 2, "d"]))
+    assert owner.names == []
+
+
+@pytest.mark.usefixtures("stays_young")
+@pytest.mark.parametrize("container", [list, iter])
+@pytest.mark.parametrize("end", ["failure", "stop", "restart"])
+def test_a_young_loop_sends_its_hashes_unless_it_succeeds(
+    session: Session, monkeypatch: pytest.MonkeyPatch, container: type, end: str
+) -> None:
+    resumed = succeeding()
+    run_loop(session, resumed, container(TEXTS), resume=True)
+    assert resumed.early == 4
+    monkeypatch.setattr(run_module, "is_restart", lambda: end == "restart")
+    if end == "failure":
+        failed = Piece(range(3, 4), Outcome([None], array("d", [1.0])), 0, {3: pack_error(KeyError(), "fit")})
+        owner = HashingOwner(finished(range(3)), Report(Status.DONE, [failed]))
+    else:
+        owner = HashingOwner(finished(range(3)), KeyboardInterrupt(), finished(range(3, 4), Status.STOPPED))
+    run_loop(session, owner, container(TEXTS))
+    assert (owner.early, owner.names) == (0, resumed.names)
+
+
+@pytest.mark.usefixtures("stays_young")
+@pytest.mark.parametrize("reason", ["age", "memory", "another machine"])
+def test_these_loops_send_their_hashes_while_they_run(
+    session: Session, monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    if reason == "age":
+        monkeypatch.setattr(describer, "YOUNG_LOOP_S", 0.0)
+    elif reason == "memory":
+        monkeypatch.setattr(map_values, "LARGE_LOOP_BYTES", 3)
+    else:
+        monkeypatch.setattr("rustray._maps.saved.driver.works_in_copy", lambda *_run: True)
+    owner = succeeding()
+    run_loop(session, owner, iter("abcd"))
+    assert owner.early == 4
 
 
 def test_a_stop_from_elsewhere_is_an_error_for_the_caller(session: Session) -> None:
