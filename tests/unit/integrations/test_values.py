@@ -10,11 +10,13 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
+from dateutil import tz
 
 import rustray
 from rustray._cells.cell_client import cell_client
@@ -376,6 +378,30 @@ def test_business_days_keep_their_calendar(send: Send, unit: str) -> None:
     back = send(offset)
     days = pd.date_range("2024-01-04", periods=50, freq="5D")
     assert [day + back for day in days] == [day + offset for day in days]
+
+
+def test_dates_that_are_sent_apart_share_their_dateutil_zone() -> None:
+    start = datetime(2026, 3, 27, tzinfo=tz.gettz("Europe/Paris"))
+    first, last = (through_pickle(day, 10_000) for day in (start, start + timedelta(days=4)))
+    assert last - first == last - start == timedelta(days=4)
+
+
+@pytest.mark.parametrize("own", [None, "Asia/Tokyo"])
+def test_a_machine_without_the_same_zone_uses_the_zone_of_the_sender(
+    own: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start = datetime(2026, 3, 27, tzinfo=tz.gettz("Europe/Paris"))
+    pickles = [serialize(day).pickle for day in (start, start + timedelta(days=4))]
+    zone = own and tz.gettz(own)
+    monkeypatch.setattr(tz, "gettz", lambda _name: zone)
+    first, last = (deserialize(data, []) for data in pickles)
+    assert (last - first, last.utcoffset()) == (timedelta(days=4), timedelta(hours=2))
+
+
+def test_a_private_dateutil_zone_stays_another_object() -> None:
+    zone = tz.gettz.nocache("Europe/Paris")
+    back = through_pickle(zone, 10_000)
+    assert back == zone and back is not tz.gettz("Europe/Paris")
 
 
 @pytest.mark.slow
