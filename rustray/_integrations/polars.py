@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import re
+import threading
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+import cloudpickle
 import polars
 from polars.dataframe.group_by import DynamicGroupBy, GroupBy, RollingGroupBy
 
@@ -37,6 +39,32 @@ def scanned_paths(frame: polars.LazyFrame) -> list[str]:
     if _PATH_LIST in plan and not paths:
         raise ValueError(f"RustRay cannot find the files of a LazyFrame in Polars {polars.__version__}")
     return paths
+
+
+def pickled_callables(value: object) -> list[object]:
+    """Return the Python objects that an expression or a lazy frame passes to cloudpickle, as after `map_elements`.
+
+    Polars keeps them in compiled code, and has no other way to list them.
+    """
+    if not issubclass(type(value), polars.Expr | polars.LazyFrame):
+        return []
+    callables = []
+    thread = threading.get_ident()
+    dumps = cloudpickle.dumps
+
+    def record(part: object, *arguments: object, **options: object) -> object:
+        if threading.get_ident() != thread:
+            return dumps(part, *arguments, **options)
+        callables.append(part)
+        return dumps(None)
+
+    cloudpickle.dumps = record
+    try:
+        with contextlib.suppress(Exception):  # the snapshot reports a value that cannot be pickled
+            value.__getstate__()
+    finally:
+        cloudpickle.dumps = dumps
+    return callables
 
 
 def without_strings(table: polars.DataFrame | polars.Series) -> tuple[object, polars.DataFrame]:

@@ -89,6 +89,10 @@ def called_name(node: ast.AST) -> str:
     return ""
 
 
+def is_async_for(node: ast.AST) -> bool:
+    return isinstance(node, ast.AsyncFor) or (isinstance(node, ast.comprehension) and bool(node.is_async))
+
+
 def is_mode(item: ast.withitem) -> bool:
     """Return whether a context only switches a library to another mode, so that another process can enter it too."""
     is_style = "style.context(" in ast.unparse(item)

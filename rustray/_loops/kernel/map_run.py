@@ -55,7 +55,7 @@ _BY_RESULTS = "the loop for "
 """The start of a loop's identity, if the frontend gives its cells no ids."""
 
 
-def run_loop_cell(
+async def run_loop_cell(
     shell: InteractiveShell,
     session: Session,
     code: CellCode,
@@ -96,7 +96,7 @@ def run_loop_cell(
         loop.repeat(repeated)
         return None
     try:
-        return loop.run()
+        return await loop.run()
     finally:
         seeds.end_cell()
 

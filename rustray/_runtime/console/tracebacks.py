@@ -167,7 +167,7 @@ def local_frames(error: BaseException) -> list[SourceLine]:
 
 def _is_of_shell(frame: SourceLine) -> bool:
     is_library = any(part in frame.file for part in _LIBRARIES) and "site-packages" in frame.file
-    return is_library or frame.source.startswith("get_ipython().run_")
+    return is_library or frame.source.startswith(("get_ipython().run_", "await get_ipython()."))
 
 
 def _coloured(frames: Sequence[SourceLine], shell: InteractiveShell) -> Iterator[str]:
