@@ -12,6 +12,7 @@ import importlib.util
 import os
 import pickle
 import random
+import struct
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -26,6 +27,8 @@ _KINDS = {("random", "Random"), ("numpy", "RandomState"), ("numpy", "Generator")
 _TORCH_BYTES = 5056
 _TORCH_WORD = slice(24, 32)
 """The size of the state of PyTorch's CPU generator, and the place of its first word. Checkpoints have this format."""
+_TORCH_STATE = struct.Struct("8xi12x624Q")
+"""The start of that state: the number of words that are left, plus one, and all words."""
 
 
 def _kind(generator: object) -> tuple[str, str]:
@@ -151,6 +154,23 @@ class StateMark:
         if self._word is not None and _spent_word(self._generator) == self._mark:
             _set_spent_word(self._generator, self._word)
         return is_used
+
+
+def twister_state(generator: Any) -> tuple[int, ...] | None:
+    """Return the words of a global generator, followed by its position. Return None unless it is a Mersenne Twister."""
+    match _kind(generator)[0]:
+        case "random":
+            return tuple(generator.getstate()[1])
+        case "numpy":
+            state = generator.get_state(legacy=False)
+            if state["bit_generator"] != "MT19937":
+                return None
+            return *state["state"]["key"].tolist(), state["state"]["pos"]
+    data = dump_state(generator)
+    if len(data) != _TORCH_BYTES:
+        return None
+    left, *words = _TORCH_STATE.unpack_from(data)
+    return *words, len(words) + 1 - left
 
 
 def _spent_word(generator: Any) -> int | None:

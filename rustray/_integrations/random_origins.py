@@ -16,6 +16,7 @@ from enum import Enum, auto
 from typing import Any
 
 from rustray._integrations import class_name
+from rustray._integrations.random_numbers import StateMark, twister_state
 
 FOLLOWED_BYTES = 32 << 20
 """Draws are followed for this many bytes of output, which takes about 0.1 s."""
@@ -94,6 +95,24 @@ class SeedOrigins:
         is_unseeded = earlier is not None and _leads_to(earlier, state)
         self._unseeded[module] = state if is_unseeded else None
         return is_unseeded
+
+
+class SeedWatch:
+    """Finds out whether some lines set the seed of a global generator, or only draw from it."""
+
+    def __init__(self, generator: Any) -> None:
+        self._generator = generator
+        self._before = twister_state(generator)
+        self._mark = StateMark(generator)
+
+    def end(self) -> bool:
+        """Return whether the generator was seeded. More draws than `FOLLOWED_BYTES` look like a seed."""
+        if not self._mark.remove():
+            return False
+        now = twister_state(self._generator)
+        if self._before is None or now is None or now == self._before:
+            return True
+        return not _leads_to(self._before, now)
 
 
 def has_system_seed(generator: Any) -> bool:

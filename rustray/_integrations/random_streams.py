@@ -62,7 +62,7 @@ class _NumPy:
         self._module = numpy_random
         self.generator = numpy_random.get_state.__self__
         self._bits = numpy_random.get_bit_generator()
-        if type(self._bits) is not numpy_random.MT19937:
+        if not isinstance(self._bits, numpy_random.MT19937):
             self._bits = numpy_random.MT19937()
             numpy_random.set_bit_generator(self._bits)
         self._memory = (ctypes.c_char * _NUMPY_BYTES).from_address(self._bits.ctypes.state_address)

@@ -8,7 +8,7 @@ from rustray._base.advice import is_hidden
 from rustray._base.text import counted, duration, rate_text, short_duration, state_and_time, time_left
 from rustray._base.text.usage import work_text
 from rustray._maps.failures import MAX_NAMED, CardLine
-from rustray._maps.records import Advice, Origin, Refusal, RunningElement, Status
+from rustray._maps.records import MAX_GAPS, Advice, Origin, Refusal, RunningElement, Status
 from rustray._maps.state import MISSING, MapState
 from rustray._runtime.api.progress import SLOW_FACTOR, SLOW_S
 from rustray._runtime.console.bars import task_counts
@@ -95,15 +95,16 @@ def written_text(state: MapState) -> str:
 
 
 def gaps_text(state: MapState) -> str:
-    """Return the sentence about the missing iterations before the last finished one, or ""."""
-    last = max((index for index, row in enumerate(state.values) if row is not MISSING), default=0)
-    gaps = [index for index in range(last) if state.values[index] is MISSING]
+    """Return the sentence about the iterations without a value, or ""."""
+    gaps = [index for index, row in enumerate(state.values) if row is MISSING]
+    count = max(len(gaps), (state.total or 0) - state.done)
     if not gaps:
         return ""
-    names = "; ".join(map(state.name_of, gaps[:MAX_NAMED]))
-    if len(gaps) > MAX_NAMED:
-        names += f"; and {len(gaps) - MAX_NAMED:,} more"
-    return f"These iterations are missing: {names}. {MOVED_UP}"
+    names = [state.name_of(index) for index in gaps[:MAX_GAPS]]
+    if count > len(names):
+        names.append(f"and {count - len(names):,} more")
+    text = f"These iterations are missing: {'; '.join(names)}."
+    return f"{text} {MOVED_UP}" if gaps[0] < state.done else text
 
 
 def failure_rows(state: MapState) -> list[CardLine]:

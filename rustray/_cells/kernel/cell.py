@@ -6,7 +6,6 @@ import ast
 import re
 from typing import Any, NamedTuple, NoReturn
 
-from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.cell_input import CellInput
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.worker_cell import cell_tree, compiled
@@ -44,8 +43,8 @@ class Cell(NamedTuple):
         line = self.description or self.loop or self.input.source.strip().partition("\n")[0]
         return line if len(line) <= FIRST_LINE_CHARS else f"{line[: FIRST_LINE_CHARS - 1]}…"
 
-    def work(self, identity: str, kind: Build, options: MapOptions, *, is_named: bool = False) -> Work:
-        """Complete the input. `kind` is the class that runs it."""
+    def work(self, name: str, kind: Build, options: MapOptions, *, is_named: bool = False) -> Work:
+        """Complete the input. `name` is the name in the cache, and `kind` is the class that runs the cell."""
         cell = self.input
         values: dict[str, object] = {"-o": cell.wanted, "the seed": options.seed}
         if cell.body:
@@ -63,8 +62,7 @@ class Cell(NamedTuple):
                 # The hash ignores comments, and a string would count as a use of the variables that it names.
                 code += "".join(f"\n{text.splitlines()[0].encode()!r}" for text in cell.body.texts)
         subject = Subject(
-            name=identity or f"a cell with --map {with_user_names(cell.target)}",
-            is_resumable=bool(identity),
+            name=name,
             is_named=is_named,
             code=code,
             variables=_hashed_variables(cell),

@@ -10,11 +10,11 @@ import inspect
 import time
 import uuid
 from collections.abc import Iterator
+from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
-from rustray._base.errors import OptionError
 from rustray._base.model.options import TaskOptions
-from rustray._base.text.hidden_names import UNNAMED, with_user_names
+from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.duplicates import DuplicateRunError
 from rustray._cells.kernel.cell import Cell, cell_id, cell_number
@@ -42,17 +42,16 @@ from rustray._maps.driver.cpu_share import with_cpu_share
 from rustray._maps.driver.new_run import new_run
 from rustray._maps.driver.options import MapOptions
 from rustray._maps.driver.run import MapRun, background_maps
+from rustray._maps.driver.spec import Work
 from rustray._maps.random_numbers import Repeat, RepeatedElement
 from rustray._maps.records import Layout, Status
 from rustray._maps.results import MapResults
 from rustray._maps.state import MapState
+from rustray._maps.worker.shared import Build
 from rustray._runtime.client.session import Session
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
-
-_BY_RESULTS = "the loop for "
-"""The start of a loop's identity, if the frontend gives its cells no ids."""
 
 
 async def run_loop_cell(
@@ -95,6 +94,8 @@ async def run_loop_cell(
     if repeated is not None:
         loop.repeat(repeated)
         return None
+    if options.map_options.get("resume"):
+        seeds.watch_cell()
     try:
         return await loop.run()
     finally:
@@ -144,22 +145,23 @@ def _starting(
         yield card
 
 
-def _identity(shell: InteractiveShell, name: str, options: RemoteOptions, elements: CellElements) -> str:
-    """Return the name under which resume finds the runs of a cell, or "". Its number changes with each run."""
-    if options.name is not None or options.wanted:
-        return name
-    plan = elements.replay.plan
-    if cell_id(shell) or plan is None or not plan.results:
-        return cell_id(shell)
-    results = list(map(with_user_names, plan.results))
-    if UNNAMED in results:  # nothing distinguishes it from the comprehension of another cell
-        return ""
-    repaired = ""
-    if options.map_options.get("resume"):
-        repaired = waiting_table(shell.user_ns).replays.failed_identity(elements.line, plan.results)
-    if repaired.startswith(_BY_RESULTS):
-        return repaired
-    return _BY_RESULTS + ", ".join(results)
+def _work(
+    shell: InteractiveShell, cell: Cell, options: RemoteOptions, kind: Build, map_options: MapOptions
+) -> Work:
+    """Describe the loop under the names by which the cache and resume find it. Its number changes with each run."""
+    if options.name is not None:
+        return cell.work(cell.name, kind, map_options, is_named=True)
+    id = cell_id(shell)
+    source_name = "" if id else _source_name(cell.input.source)
+    work = cell.work(cell.name if options.wanted else id or source_name, kind, map_options)
+    subject = dataclasses.replace(work.subject, cell_id=id, source_name=source_name)
+    return dataclasses.replace(work, subject=subject)
+
+
+def _source_name(source: str) -> str:
+    """Return a value for `--name` that stays the same after an edit of comments or spaces."""
+    code = ast.unparse(ast.parse(source))
+    return f"loop_{sha256(code.encode(errors='surrogatepass')).hexdigest()[:10]}"
 
 
 def _new_run(
@@ -174,7 +176,6 @@ def _new_run(
 ) -> MapRun:
     """Check the options, get the inputs, and take the snapshot."""
     cell = Cell(elements.code, name, elements.input, elements.line, elements.description)
-    is_named = options.name is not None
     given = {**options.map_options, "block": cell.input.is_blocking}
     if "depends_on" in given:
         given["depends_on"] = [_dependency(shell, word) for word in given["depends_on"]]
@@ -192,11 +193,6 @@ def _new_run(
     inputs = elements.inputs()
     inputs.shared = cell.input.globals_for_inputs()
     inputs.names_last = bool(cell.input.lastprivate)
-    identity = _identity(shell, name, options, elements)
-    if not identity and map_options.resume:
-        raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
-    if map_options.resume:
-        waiting_table(shell.user_ns).replays.check_resume(identity, elements.replay.growing)
     code = compiled(cell.input.source, cell.input.file, cell.input.target, cell.input.body)
     has_await = code.co_flags & inspect.CO_COROUTINE
     # The worker of an async map ends with the map, and a debugger needs it.
@@ -205,7 +201,10 @@ def _new_run(
     if map_options.block and not is_async and "num_cpus" not in options.task_options:
         task_options = with_cpu_share(session, task_options, inputs.expected)
     cell_class = AsyncMappedCell if is_async else MappedCell
-    work = cell.work(identity, cell_class, map_options, is_named=is_named)
+    work = _work(shell, cell, options, cell_class, map_options)
+    identity = elements.replay.identity = work.subject.identity
+    if map_options.resume:
+        waiting_table(shell.user_ns).replays.check_resume(identity, elements.replay.growing)
     work = dataclasses.replace(work, writes=elements.replay.planned(shell.user_ns))
     if elements.seeds:
         elements.seeds.choose(identity, cell.input, has_await=is_async)
@@ -219,6 +218,7 @@ def _new_run(
         first_line=cell.first_line,
         collected=elements.body.collected,
         loop=cell.loop,
+        created=elements.created,
     )
     return new_run(
         session,
@@ -235,10 +235,7 @@ def _new_run(
     )
 
 
-def _add_replay(
-    replays: Replays, state: MapState, replay: Replay, options: RemoteOptions, *, identity: str
-) -> None:
-    replay.identity = identity
+def _add_replay(replays: Replays, state: MapState, replay: Replay, options: RemoteOptions) -> None:
     replay.is_in_background = options.background
     if not options.background:
         replay.on_guard = state.guard_snapshot
@@ -304,7 +301,7 @@ def run_map(
     for note in elements.notes:
         state.note(note)
     replay = elements.replay
-    _add_replay(replays, state, replay, options, identity=_identity(shell, name, options, elements))
+    _add_replay(replays, state, replay, options)
     early = EarlyWrites(state, replay, shell.user_ns)
     try:
         with ending_cell(state, replay, shell.user_ns), _showing_output(state, replay, elements.body):

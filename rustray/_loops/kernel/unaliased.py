@@ -9,14 +9,13 @@ import ast
 import io
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from numbers import Number
 from typing import Any
 
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.cell_source import read_statements
 from rustray._cells.code.uses import find_uses
-from rustray._cells.kernel.reads import ReadSearch
 from rustray._integrations import class_name, package_of
 from rustray._integrations.registry import integration
 from rustray._loops.compiler.locate import Loop
@@ -47,7 +46,16 @@ def new_variables(loop: Loop, space: dict[str, Any]) -> frozenset[str]:
     for name in created & changes_items.keys():
         if _are_unshared([space[name]], MAX_DEPTH, with_items=changes_items[name]):
             data.add(name)
-    return frozenset(data - _read_by_cleanup(loop, space)) | _new_files(loop, space) | bars
+    return frozenset(data) | _new_files(loop, space) | bars
+
+
+def empty_containers(space: Mapping[str, object], names: Iterable[str]) -> dict[str, str]:
+    """Return "list" or "dict" for each of these variables that is an empty one."""
+    return {
+        name: type(space[name]).__name__
+        for name in names
+        if type(space[name]) in (list, dict) and not space[name]
+    }
 
 
 def is_progress_bar(value: object) -> bool:
@@ -73,18 +81,6 @@ def _changed_in_place(body: list[ast.stmt]) -> dict[str, bool]:
     for call in set(whole_lines(*statements)) - of_writes:
         changes_items |= {name.id: True for name in names_in(call)}
     return changes_items
-
-
-def _read_by_cleanup(loop: Loop, space: dict[str, Any]) -> set[str]:
-    """A `finally` would pass half of the results on, perhaps to a file with which the second run begins."""
-    names = set()
-    for block in loop.blocks:
-        if isinstance(block, ast.Try):
-            for statements in block.finalbody, *(handler.body for handler in block.handlers):
-                search = ReadSearch(space, {})
-                search.add_statements(statements)
-                names |= search.names
-    return names
 
 
 def _new_files(loop: Loop, space: Mapping[str, object]) -> set[str]:

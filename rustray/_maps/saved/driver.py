@@ -135,14 +135,10 @@ def open_saved_values(
 
 
 def _destination(work: Work, *, is_on_server: bool) -> Destination:
-    """Return where the run is saved. Its series is found by its name, or by its code if the name identifies nothing."""
-    name: object = work.subject.name
-    if not work.subject.is_resumable:
-        name = work.content
     store = None
     if not is_on_server:
         store = RunStore.here()
-    return Destination(store, series_of(this_program().id, name), notebook_id(), PROCESS_ID)
+    return Destination(store, series_of(this_program().id, work.subject.identity), notebook_id(), PROCESS_ID)
 
 
 def _subject(spec: RunSpec) -> Subject:

@@ -121,11 +121,6 @@ def test_a_new_variable_is_written_in_order_and_its_values_are_freed(cell: str) 
             "with open('a', 'a') as f:\n    for i in range(4):\n        f.write(str(solve(i)))",
             "create `f`",
         ),
-        (
-            "",
-            "ys = []\ntry:\n    for i in range(4):\n        ys.append(solve(i))\nfinally:\n    len(ys)",
-            "create `ys`",
-        ),
         ("", "ys = []\nfor i in range(4):\n    ys.append(solve(i))\n    np.save('ys', ys)", "only collect"),
         (
             "old = [1] * 9",

@@ -69,8 +69,10 @@ class CachedValues:
         verdicts = self._lookup.verdicts(
             self.manifests, keys, [record.files for record in records.values()], with_code=True
         )
+        splitter = self._lookup.splitter
         for index, verdict in zip(list(records), verdicts, strict=True):
-            if not self._lookup.splitter.allows(records[index].drawn, index):
+            drawn = records[index].drawn
+            if splitter.is_from_new_stream(drawn) or not splitter.allows(drawn, index):
                 verdict = Verdict(State.CHANGED, OTHER_STREAMS)
             if verdict is SAME:
                 del wanted[index]

@@ -39,11 +39,11 @@ def resume_hint(
             )
             if names:
                 advice.append(f"That keeps existing variables, so first run: del {', '.join(names)}")
-        elif subject.is_resumable:
+        else:
             resumable = _count_saved(state, store, run_id)
             can_resume = resumable > 0
             advice.append(f"{counted(resumable, 'value')} {'is' if resumable == 1 else 'are'} saved.")
-    if can_resume and subject.is_resumable:
+    if can_resume:
         option = "--resume" if state.layout.is_cell else "resume=True"
         advice.append(f"To compute only the rest, run it again with {option}.")
         attempt = Attempt(
@@ -51,6 +51,8 @@ def resume_hint(
         )
         if can_be_repair(attempt):
             advice[-1] += " You may edit the code first."
+            if subject.source_name:
+                advice[-1] += f" If you edit this cell, also add --name {subject.source_name}"
         if this_program().kernel and not subject.is_named:
             advice.append(UNKNOWN_NOTEBOOK)
     unsaved = max(0, state.done - max(resumable, state.done - state.counts[Origin.COMPUTED]))

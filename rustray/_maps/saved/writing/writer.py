@@ -33,6 +33,7 @@ _LAYOUT_FIELDS = (
     "is_background_cell",
     "collected",
     "loop",
+    "created",
 )
 
 

@@ -62,7 +62,7 @@ class Subject:
     Attributes
     ----------
     name
-        The name in `rustray cache`, and in the search for earlier runs.
+        The name in `rustray cache`.
     code
         A callable, or the source of a cell after IPython's changes.
     variables
@@ -73,8 +73,9 @@ class Subject:
         The settings of libraries that differ from their defaults, by module.
     is_named
         Whether the user has given the name. Then resume also accepts another plain function in place of this one.
-    is_resumable
-        Whether the name identifies this code among the other runs. False for a cell without any name or id.
+    cell_id, source_name
+        A loop without `--name` has one of these, by which resume finds its earlier runs. The variables that it fills
+        would not do, because another cell may fill them too.
     depends_on, ignore
         The user's options of these names.
     is_loop
@@ -87,11 +88,17 @@ class Subject:
     values: Mapping[str, object] = field(default_factory=dict)
     settings: Mapping[str, Settings] = field(default_factory=dict)
     is_named: bool = False
-    is_resumable: bool = True
+    cell_id: str = ""
+    source_name: str = ""
     depends_on: Dependencies | None = None
     ignore: Ignore = NOTHING
     unread: Unread | None = None
     is_loop: bool = False
+
+    @property
+    def identity(self) -> str:
+        """The name in the search for earlier runs."""
+        return self.cell_id or self.source_name or self.name
 
 
 class Key(Struct, frozen=True, gc=False):

@@ -10,13 +10,12 @@ from rustray._base.model.runs import Run
 from rustray._base.text import clock, counted
 from rustray._cells.kernel.named_cells import CELLS, named_cells
 from rustray._cells.map_owner import saved_runs_of
-from rustray._maps.progress import MOVED_UP
 from rustray._maps.results import MapResults
 from rustray._maps.state import MapState
 from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.session import Session
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
-from rustray._ui.notebook.line_commands.run_list import ended_elements, load_in_store
+from rustray._ui.notebook.line_commands.run_list import all_elements, ended_elements, load_in_store
 
 WHAT_IS_KEPT = "A successful run keeps all its values only with --resume or resume=True"
 
@@ -50,7 +49,8 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
         return False
     stored = next((stored for stored in runs if stored.size), runs[0])
     run = stored.run
-    state = ended_elements(access(partial(load_in_store, stored)))
+    loaded = access(partial(load_in_store, stored))
+    state = ended_elements(loaded)
     state.set_run_id(run.id)
     if not state.done:
         reasons = missing_values(run, state.done) or "it has no inputs"
@@ -62,14 +62,14 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
         variables = [name]
     for variable in variables:
         space[variable] = MapResults[Any](state, state.layout.outputs.index(variable, 1))._as_list()
-    if not variables or state.layout.collected is not None:
+    if state.layout.collected is not None:
+        named_cells(space)[name] = MapResults[Any](all_elements(loaded, run))._as_list()
+    elif not variables:
         named_cells(space)[name] = MapResults[Any](state)._as_list()
     assigned = ", ".join(variables) or f"{CELLS}[{name!r}]"
     lines = [f"Fetched from the saved run of {clock(run.started)}: {assigned}."]
     if reasons := missing_values(run, state.done):
         lines.append(f"It has {counted(state.done, 'value')}, and lacks the others: {reasons}.")
-        if state.layout.collected:
-            lines[-1] += f" {MOVED_UP}"
     if stored is not runs[0]:
         lines.append(f"The newer run of {clock(runs[0].run.started)} has no saved values.")
     print("\n".join(lines))
