@@ -1,4 +1,4 @@
-"""Random loops with aliases, views, loop-carried values and changed inputs. They may be refused, but never differ.
+"""Random loops with aliases, views, cycles, loop-carried values and changed inputs. They are equal or refused.
 
 `python -m tests.support.hostile_loops FIRST LAST [--tables | --libraries]` tries these seeds, and prints the share that
 runs. Every third seed is a loop of `changing_values`. With `--libraries` all are, and they need PyTorch and xarray.
@@ -19,7 +19,7 @@ from tests.support.loops import assert_equal_variables, described
 from tests.support.loops_in_process import LocalNotebook
 
 _SETUP = """
-import types
+import copy, types
 def solve(x):
     return float(np.sum(np.sin(x))) / 3 + 0.4
 def scaled():
@@ -33,6 +33,25 @@ ys, zs, kept, d, e, groups = [0.5], [], [], {}, {}, collections.defaultdict(list
 grid, acc, base, shared = np.arange(15.0).reshape(5, 3), np.zeros(3), np.ones(3), [1.0]
 column, runs = grid[:, 1], {i: {"v": [i]} for i in range(5)}
 params, sim, sink = {"a": 0.0, "b": 1.0}, types.SimpleNamespace(rate=1.0, log=[]), io.StringIO()
+class Body:
+    def __init__(self, k, config):
+        self.k, self.config, self.log, self.rng = k, config, [], np.random.default_rng(k)
+        self.me, self.parts = self, {'log': self.log, (k, 1): {self}}
+    def step(self, y):
+        self.log.append(y + self.rng.random())
+        return self.log[-1]
+config = {'dt': [1.0]}
+bodies = [Body(k, config) for k in range(5)]
+first_log, weights = bodies[0].log, {body: body.k + 1 for body in bodies}
+places = [Body(k, None) for k in range(2)]
+def sharing(*values):
+    numbers, waiting = {}, list(values)
+    for value in waiting:
+        if isinstance(value, (Body, dict, list)) and id(value) not in numbers:
+            numbers[id(value)] = len(numbers)
+            value = vars(value) if isinstance(value, Body) else value
+            waiting += [*value, *value.values()] if isinstance(value, dict) else value
+    return [numbers.get(id(value), -1) for value in waiting]
 total, count, best, winner, previous, stack = 0.1, 0, -9.0, None, 0.0, np.zeros(0)
 """
 _SETUP += changing_values.SETUP
@@ -58,6 +77,45 @@ _HEADS = [
     "for i, x, item in zip([0, 1, 0, 3, 1], xs, items):",
     "for i, (x, item) in enumerate(zip(xs, items_twice)):",
 ]
+_OBJECT_HEADS = [
+    *["for i, (x, body, item) in enumerate(zip(xs, bodies, items)):"] * 3,
+    "for i, (x, body, item) in enumerate(zip(xs, [*bodies[:4], bodies[2]], items)):",
+    "for i, x, body, item in ((k, xs[k], bodies[k], items[k]) for k in range(5)):",
+    "for i, x, body, item in ((k, xs[k], Body(k, config), dict(v=[k], w=np.ones(2))) for k in range(5)):",
+]
+_OBJECT_LINES = """
+    y = body.step(y)
+    body.k += 1
+    body.log = [y, *body.log]
+    body.parts['log'].append(item)
+    body.parts[i] = r
+    body.extra = places[i % 2]
+    body.config['dt'].append(y)
+    body.config = dict(body.config)
+    body.parts.pop('log', None)
+    body = copy.deepcopy(body)
+    item['body'] = body
+    item['w'] *= y
+    item['v'] = body.log
+    r.append(body.log)
+    r.append(places[i % 2].parts)
+    y += weights.get(body, 0)
+    y += len(first_log) + (body.config is config)
+    y += sum(other is not body for other in bodies)
+    kept.append(body)
+    kept.append({'deep': [[(r, [body.me])]]})
+    kept.append(Body(i, config))
+    kept.append(body.config['dt'])
+    d[body] = r
+    d[i] = item; d[i]['z'] = y
+    groups[places[i % 2]].append(body)
+    acc[:2] += item['w']
+    zs.append(len(body.log) + total); total = y
+    zs.extend(body.log)
+    if body.k + y > best: best, winner = y, body
+    if winner is not None: zs.append(len(winner.log))
+"""
+_OBJECT_END = "same = sharing(bodies, items, places, config, first_log, kept, d, groups, winner)"
 _TABLE_HEADS = [
     "for i, (x, station) in enumerate(zip(xs, stations * 3)):",
     "for i, x, station in ((k, xs[k], stations[k % 2]) for k in range(5)):",
@@ -243,6 +301,9 @@ def hostile_loop(seed: int, *, with_tables: bool, with_libraries: bool = False) 
     if with_libraries or seed % 3 == 2:
         return changing_values.loop(choice, with_tables=with_tables, with_libraries=with_libraries)
     families = choice.sample(_TABLE_FAMILIES if with_tables else _FAMILIES, choice.choice([1, 1, 2, 3]))
+    has_objects = not with_tables and choice.random() < 0.4
+    if has_objects:
+        families = [_OBJECT_LINES]
     lines = [line.strip() for family in families for line in family.strip().splitlines()]
 
     def block(depth: int) -> list[str]:
@@ -263,8 +324,8 @@ def hostile_loop(seed: int, *, with_tables: bool, with_libraries: bool = False) 
     body = ["y = solve(x)", "u = np.full(3, y)", "r = [y]", *block(0)]
     if with_tables:
         body.insert(1, "part = pd.DataFrame({'y': [y]})")
-    head = choice.choice(_TABLE_HEADS if with_tables else _HEADS)
-    return "\n".join([head, *(f"    {line}" for line in body), _TABLE_END if with_tables else ""])
+    head = choice.choice(_TABLE_HEADS if with_tables else _OBJECT_HEADS if has_objects else _HEADS)
+    return "\n".join([head, *(f"    {line}" for line in body), _TABLE_END if with_tables else _OBJECT_END])
 
 
 def setup_and_start(seed: int, *, with_tables: bool) -> tuple[str, str]:

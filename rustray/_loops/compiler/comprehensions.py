@@ -38,11 +38,6 @@ class Comprehension(NamedTuple):
     result: str
 
     @property
-    def kept_inputs(self) -> list[str]:
-        """The variables of the loop whose objects plainly become a part of the result, as `m` in `(m, score(m))`."""
-        return list(map(input_name, _kept_names(self.expression)))
-
-    @property
     def selection(self) -> str:
         """The clauses that decide which items exist, as in "... for x in ... if x > 0".
 
@@ -51,14 +46,6 @@ class Comprehension(NamedTuple):
         first, *rest = self.expression.generators
         any_inputs = ast.comprehension(first.target, ast.Constant(...), first.ifs, first.is_async)
         return ast.unparse(ast.ListComp(ast.Constant(...), [any_inputs, *rest]))[1:-1]
-
-
-def _kept_names(node: ast.AST) -> Iterator[str]:
-    if isinstance(node, ast.Name):
-        yield node.id
-    elif isinstance(node, Expression | ast.Tuple | ast.List | ast.Set | ast.Dict | ast.IfExp | ast.BoolOp):
-        for child in ast.iter_child_nodes(node):
-            yield from _kept_names(child)
 
 
 def comprehensions_in(statement: ast.stmt) -> Iterator[Comprehension]:

@@ -74,6 +74,13 @@ class EarlyWrites:
     def step(self) -> bool:
         """Write some of the iterations before the first gap. Return whether more are ready. Raises their errors."""
         state = self._state
+        originals = self._replay.originals
+        assert originals is not None
+        originals.release_inputs(state)
+        if originals.changes and not self._replay.needed_change:
+            self._replay.needed_change = "let the body change a copy of its input"
+            state.set_memory_advice(WAITING.format(self._replay.needed_change))
+            state.set_written(state.written, is_writing=False)
         if self._replay.needed_change or self._replay.has_failed:
             return False
         # Nothing could repair a half-written iteration. But a second interrupt must end an ordered line that hangs.
@@ -81,6 +88,10 @@ class EarlyWrites:
             try:
                 if self._is_ready(state.written):
                     rows = rows_of(state, state.layout.name, self._portion())
+                    # Only a loaded row shows whether its iteration has changed its input.
+                    rows = rows._replace(
+                        records=itertools.takewhile(lambda _row: not originals.changes, rows.records)
+                    )
                     with self._replay.measuring(state.elapsed_s):
                         self._replay.run_early(rows, self._space)
             except Exception as error:

@@ -164,6 +164,13 @@ def _source_name(source: str) -> str:
     return f"loop_{sha256(code.encode(errors='surrogatepass')).hexdigest()[:10]}"
 
 
+def _may_differ(variable: str, options: MapOptions) -> bool:
+    """Return whether a reused iteration may have had another value for a variable."""
+    return options.resume == "force" or any(
+        name.partition(".")[0] == variable for name in options.ignore.names
+    )
+
+
 def _new_run(
     shell: InteractiveShell,
     session: Session,
@@ -192,6 +199,10 @@ def _new_run(
     )
     inputs = elements.inputs()
     inputs.shared = cell.input.globals_for_inputs()
+    replay = elements.replay
+    if replay.originals is not None:
+        variables = replay.originals.variables.roots
+        replay.originals.doubted = [name for name in variables if _may_differ(name, map_options)]
     inputs.names_last = bool(cell.input.lastprivate)
     code = compiled(cell.input.source, cell.input.file, cell.input.target, cell.input.body)
     has_await = code.co_flags & inspect.CO_COROUTINE
@@ -204,7 +215,8 @@ def _new_run(
     work = _work(shell, cell, options, cell_class, map_options)
     identity = elements.replay.identity = work.subject.identity
     if map_options.resume:
-        waiting_table(shell.user_ns).replays.check_resume(identity, elements.replay.growing)
+        sources = replay.inputs.sources if replay.inputs else ()
+        waiting_table(shell.user_ns).replays.check_resume(identity, {*replay.growing, *sources})
     work = dataclasses.replace(work, writes=elements.replay.planned(shell.user_ns))
     if elements.seeds:
         elements.seeds.choose(identity, cell.input, has_await=is_async)
@@ -240,6 +252,7 @@ def _add_replay(replays: Replays, state: MapState, replay: Replay, options: Remo
     if not options.background:
         replay.on_guard = state.guard_snapshot
     replays.add(state, replay)
+    state.use_originals(replay.originals)
     if replay.needs_block:
         state.forbid_later_writes()
 

@@ -77,10 +77,10 @@ def test_functions_that_would_share_the_variable_are_refused() -> None:
 
 
 def test_private_takes_the_name_that_the_user_has_written() -> None:
-    cell = "out = [work(drained(tank)) for tank in tanks]"
-    with pytest.raises(OptionError, match=r"its input `tank`.*add --private tank\n"):
-        assert_from_workers(cell, setup=SETUP)
-    assert_from_workers(cell, setup=SETUP, options="--private tank")
+    cell = "out = [drained(tank) for tank in [*tanks] * 2]"
+    with pytest.raises(OptionError, match=r"`tank = copy.deepcopy\(tank\)`.*add --private tank\n"):
+        LocalNotebook(SETUP).run_loop(cell)
+    LocalNotebook(SETUP).run_loop(cell, "--private tank")
 
 
 @pytest.mark.parametrize("item", ["Agent(market)", "(n, Agent(market))", "Agent([market])"])

@@ -59,11 +59,11 @@ def test_a_recurrence_learns_that_a_copy_does_not_help() -> None:
     assert message.index("cannot run in parallel") < message.index("a.copy()")
 
 
-def test_changed_inputs_are_collected_as_copies() -> None:
-    setup = "tanks = [Tank(), Tank()]"
-    *_, above, first, last = code_in(refusal_of("for tank in tanks: tank.drain()", setup))
+def test_an_input_that_occurs_twice_is_changed_as_a_copy() -> None:
+    setup = "import copy\ntanks = [Tank()] * 2"
+    first = code_in(refusal_of("for tank in tanks: tank.drain()", setup))[0]
     notebook = LocalNotebook(setup)
-    notebook.run_loop(f"{above}\nfor tank in tanks: {first}; tank.drain(); {last}")
+    notebook.run_loop(f"changed = []\nfor tank in tanks: {first}; tank.drain(); changed.append(tank)")
     notebook.run_plain("tanks[0].drain()\nassert [tank.state for tank in changed] == [tanks[0].state] * 2")
 
 
@@ -146,8 +146,6 @@ def test_a_filled_defaultdict_is_not_taken_for_a_lookup() -> None:
     [
         "for x in 1, 2:\n    a.rate = x\n    b.rate = a.forecast()\n    out.append(work(b.rate))",
         "for x in 1, 2: out.append(work(tune(a, x) + tune(b, x)))",
-        "for a in Tank(), Tank(): out.append(work(tune(a, 1) + tune(b, 2)))",
-        "for a, b in [(Tank(), Tank())]:\n    a.drain()\n    b.drain()\n    out.append(work(a.forecast()))",
     ],
 )
 def test_one_private_names_all_changed_objects(cell: str) -> None:

@@ -144,7 +144,7 @@ def rate_of_tank():
         "for x in (1, 2, 3):\n    tank.rate = x\n    out.append(tank.forecast())",
         "for x in (1, 2, 3): out.append(tune(tank, x))",
         "for x in (1, 2, 3):\n    tank = copy.deepcopy(tank)\n    out.append(tune(tank, x))",
-        "for x, tank in enumerate(tanks): out.append(tune(tank, x))",
+        "for x, tank in enumerate([tanks[0]] * 2): out.append(tune(tank, x))",
         "for x in (1, 2, 3):\n    tune(tank, x)\n    if len(out) < 2: out.append(rate_of_tank())",
     ],
 )
@@ -199,17 +199,11 @@ def test_private_is_not_advised_for_results(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "old", "new"),
     [
-        (
-            "each_input_is_changed_in_place",
-            "tank.drain()",
-            "tank = copy.deepcopy(tank); tank.drain(); out.append(tank)",
-        ),
         ("table_is_read", "solve(df.", "solve(old."),
         ("item_is_also_a_variable", "d[k] = a", "d[k] = a.copy()"),
         ("filter_sees_the_writes", "in (x for", "in list(x for"),
         ("inputs_are_rows_of_the_array", "enumerate(grid)", "enumerate(copy.deepcopy(grid))"),
         ("queue_grows", "in todo", "in todo.copy()"),
-        ("part_of_a_set_as_a_key", "forecast)]", "forecast).state['level']]"),
         (
             "write_through_a_short_name",
             'runs[key]\n            run["',

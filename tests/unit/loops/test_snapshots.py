@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import pickle
-
 import numpy as np
 import pytest
 
 from rustray._base.errors import OptionError
-from rustray._loops.kernel.replay import LoggedRows, Replay
 from rustray._loops.worker.snapshots import ALL_LEVELS, ChangedLater, Snapshot
 from rustray._loops.worker.write_log import WriteLog
 from tests.support.changing_values import SETUP
@@ -107,14 +104,6 @@ def test_the_last_writes_need_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> No
 def test_a_later_write_may_change_the_value(line: str) -> None:
     cell = f"for i in range(2):\n    u = [i, 5]\n    lazy = map(u.pop, [0])\n    h[i] = u\n    {line}"
     assert_like_plain(cell, setup="h, out = np.zeros((2, 2)), []")
-
-
-def test_a_row_of_version_0_9_replays() -> None:
-    value = pickle.loads(b"crustray.stable\nChangedLater\n((I1\nl(I2\nltR.")
-    row = ["h[_1] = __stored__(h, _0)", value, 0, "d[_1] = __stored__(d, _0)", value, 0]
-    space = LocalNotebook("h, d = np.zeros((1, 1)), {}").space
-    Replay().run(LoggedRows("old", ["h", "d"], [row], str), space)
-    assert (space["h"].tolist(), space["d"]) == ([[1]], {0: [2]})
 
 
 @pytest.mark.slow

@@ -1,0 +1,135 @@
+"""The user's own objects after a failure, in the background and in a new kernel. `unit/loops` has the other cases."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.integration.notebook.test_resumed_loops import value_of
+from tests.support.notebook import OPEN, Notebook
+
+SETUP = """
+import numpy as np
+class Market:
+    def __init__(self, price): self.price = price
+class Sim:
+    def __init__(self, k): self.k, self.runs = k, []
+def check(k): assert k != BAD
+market, sims, depots = Market(1), [Sim(k) for k in range(4)], [Market(0), Market(0)]
+"""
+AGENTS = "out = []\nfor k in range(4):\n    check(k)\n    out.append((market, depots[k % 2]))"
+RUNS = "out = []\nfor sim in sims:\n    sim.runs.append(1)\n    check(sim.k)\n    out.append(sim)"
+LOADS = "load = {}\nfor k in range(4):\n    check(k)\n    load[depots[k % 2]] = k"
+COUNTS = "[len(sim.runs) for sim in sims]"
+ARE_OWN = "[m is market and d is depots[k % 2] for k, (m, d) in enumerate(out)]"
+REPAIR = "def check(k): pass"
+
+
+def start(notebook: Notebook, bad: int | None = None) -> None:
+    value_of(notebook, SETUP.replace("BAD", str(bad)))
+
+
+def test_a_failure_changes_no_input_and_resume_changes_each_once(notebook: Notebook) -> None:
+    start(notebook, bad=2)
+    assert notebook.run(f"%%remote --map --name once\n{RUNS}").kind == "MapError"
+    assert value_of(notebook, f"{COUNTS}, out") == ([0] * 4, [])
+    notebook.run(REPAIR)
+    assert "1 computed" in notebook.run(f"%%remote --map --name once --resume\n{RUNS}").card
+    assert value_of(notebook, f"{COUNTS}, out == sims, sim is sims[-1]") == ([1] * 4, True, True)
+
+
+@pytest.mark.parametrize(("option", "later"), [("--keep-errors", ""), ("", "%rustray get partly")])
+def test_resume_does_not_change_an_input_twice(notebook: Notebook, option: str, later: str) -> None:
+    start(notebook, bad=2)
+    notebook.run(f"%%remote --map --name partly {option}\n{RUNS}")
+    notebook.run(f"{REPAIR}\n{later}")
+    assert "Create `sims`" in notebook.run(f"%%remote --map --name partly --resume\n{RUNS}").text["stderr"]
+    assert value_of(notebook, COUNTS) == [1, 1, 0, 1]
+    notebook.run("sims = [Sim(k) for k in range(4)]")
+    notebook.run(f"%%remote --map --name partly --resume\n{RUNS}")
+    assert value_of(notebook, COUNTS) == [1] * 4
+
+
+def test_the_cache_gives_the_present_objects(notebook: Notebook) -> None:
+    for _attempt in range(2):
+        start(notebook)
+        shown = notebook.run(f"%%remote --map --name present --cache\n{AGENTS}")
+        assert value_of(notebook, ARE_OWN) == [True] * 4
+    assert "4 from the cache" in shown.card
+
+
+def test_an_ignored_variable_gives_copies_and_no_keys(notebook: Notebook) -> None:
+    start(notebook, bad=2)
+    notebook.run(f"%%remote --map --name agents\n{AGENTS}")
+    notebook.run(f"%%remote --map --name loads\n{LOADS}")
+    notebook.run(f"{REPAIR}\nmarket, depots = Market(2), [Market(3), Market(4)]")
+    line = "%%remote --map --resume --ignore depots --name"
+    notebook.run(f"{line} agents --ignore market\n{AGENTS}")
+    assert value_of(notebook, "[(m.price, d.price) for m, d in out]") == [(1, 0), (1, 0), (2, 3), (1, 0)]
+    assert "needs your own object `depots[0]`" in notebook.run(f"{line} loads\n{LOADS}").text["stderr"]
+
+
+def test_a_background_loop_finds_the_objects_of_its_start(notebook: Notebook) -> None:
+    start(notebook)
+    notebook.run(f"%%remote --map -b --name later\n{LOADS}")
+    notebook.run("first, second = depots\ndepots.reverse()\n%rustray get later")
+    assert value_of(notebook, "load[first], load[second]") == (2, 3)
+
+
+def test_a_background_loop_does_not_overwrite_a_later_change(notebook: Notebook) -> None:
+    start(notebook)
+    notebook.run(f"%%remote --map -b --name later\n{RUNS}")
+    notebook.run("%rustray get later")
+    assert value_of(notebook, COUNTS) == [1] * 4
+    notebook.run(f"%%remote --map -b --name later\n{RUNS}")
+    notebook.run("sims[1].runs.clear()")
+    assert "has changed an input" in notebook.run("%rustray get later").text["stderr"]
+    assert value_of(notebook, COUNTS) == [1, 0, 1, 1]
+
+
+def test_the_chunks_of_a_reader_are_not_kept_and_need_not_wait(notebook: Notebook, tmp_path: Path) -> None:
+    start(notebook, bad=6)
+    (tmp_path / "rows.csv").write_text("\n".join(["x", *map(str, range(8))]))
+    notebook.run(
+        f"%%remote --map\nimport pandas as pd\nout = []\n"
+        f"for k, chunk in enumerate(pd.read_csv({str(tmp_path / 'rows.csv')!r}, chunksize=1)):\n"
+        "    chunk['y'] = chunk.x * 2\n    check(k)\n    out.append(chunk)"
+    )
+    assert value_of(notebook, "[int(chunk.y.sum()) for chunk in out]") == [0, 2, 4, 6, 8, 10]
+
+
+def test_a_worker_sends_a_large_table_only_once(notebook: Notebook) -> None:
+    start(notebook)
+    notebook.run("table = np.ones(1 << 17)")
+    notebook.run("%%remote --map --name fits\nout = []\nfor k in range(40):\n    out.append((table, k))")
+    assert value_of(notebook, "{data is table for data, k in out}") == {True}
+    assert value_of(notebook, "rustray_cells['fits']._state.result_bytes / table.nbytes") < 5
+
+
+def test_a_new_kernel_gets_copies_or_its_own_objects(tmp_path: Path) -> None:
+    notebook = Notebook(JPY_SESSION_NAME=str(tmp_path / "study.ipynb"))
+    cells = {"agents": AGENTS, "runs": RUNS, "loads": LOADS}
+    try:
+        notebook.run(OPEN)
+        start(notebook, bad=2)
+        notebook.run("market.table = np.ones(1 << 17)")
+        for name, cell in cells.items():
+            assert notebook.run(f"%%remote --map --name {name}\n{cell}").kind == "MapError"
+        notebook.restart()
+        notebook.run(f"{OPEN}\n%rustray get agents")
+        assert value_of(notebook, "[len(m.table) for m, _depot in out]") == [1 << 17] * 3
+        for name in "runs", "loads":
+            assert "needs your own object" in notebook.run(f"%rustray get {name}").text["stderr"]
+        start(notebook)
+        notebook.run("market.table = np.ones(1 << 17)")
+        checks = {
+            "agents": f"all({ARE_OWN})",
+            "runs": f"out == sims and {COUNTS} == [1] * 4",
+            "loads": "list(load) == depots",
+        }
+        for name, cell in cells.items():
+            assert "1 computed" in notebook.run(f"%%remote --map --name {name} --resume\n{cell}").card
+            assert value_of(notebook, checks[name])
+    finally:
+        notebook.close()
