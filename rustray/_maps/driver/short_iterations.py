@@ -1,4 +1,4 @@
-"""Notices that the iterations of a loop are too short to gain from workers. The result is only for a note."""
+"""Notices that the iterations of a loop are too short beside the work of the kernel. The result is only for a note."""
 
 from __future__ import annotations
 
@@ -13,6 +13,15 @@ TOO_SHORT = (
     "The iterations are too short: sending them took longer than running them. Loop over blocks, as in "
     "`for start in range(0, len(xs), 1000):`, with an inner loop `for x in xs[start:start + 1000]:`."
 )
+SLOW_INPUTS_S = 5.0
+SLOW_INPUTS = (
+    "Most of the time goes to the `for` line, which reads its inputs in the notebook, and not in parallel. Loop over "
+    "indexes or file names, as in `for i in range(len(frames)):`, and read `frames[i]` in the body."
+)
+
+
+def are_inputs_slow(*, reading_s: float, elapsed_s: float) -> bool:
+    return reading_s >= SLOW_INPUTS_S and reading_s > elapsed_s / 2
 
 
 class LoopTimes(NamedTuple):
