@@ -5,8 +5,10 @@ from __future__ import annotations
 import statistics
 
 from rustray._base.advice import is_hidden
+from rustray._base.errors.error_packing import read_summary
 from rustray._base.text import counted, duration, rate_text, short_duration, state_and_time, time_left
 from rustray._base.text.usage import work_text
+from rustray._integrations.ipykernel import is_interactive
 from rustray._maps.failures import MAX_NAMED, CardLine
 from rustray._maps.records import MAX_GAPS, Advice, Origin, Refusal, RunningElement, Status
 from rustray._maps.state import MISSING, MapState
@@ -15,6 +17,8 @@ from rustray._runtime.console.bars import task_counts
 from rustray._runtime.console.cells import running_cell
 
 MAX_NOTES = 5
+NAMED_FACTOR = 2.0
+"""A running element is named once it has taken this many times the median."""
 MOVED_UP = "In a list, later items have moved up."
 ADVISED_BYTES = 1 << 30
 """A loop whose waiting values exceed this gets its `MapState.memory_advice`."""
@@ -123,16 +127,25 @@ def rows(state: MapState) -> list[CardLine]:
         for element in repeated[:MAX_NAMED]:
             lines.append(_running_row(state, element, f"attempt {element.attempt} has run for {{}}"))
     if status is Status.STOPPED:
-        # An element that has taken the usual time is not the reason why the user has stopped the map.
-        if state.recent_s:
-            running = [element for element in running if element.seconds > _slow_s(state)]
         text = "was stopped after {}"
     elif status is Status.RUNNING and state.recent_s:
-        running = [element for element in running if element.seconds > max(SLOW_S, _slow_s(state))]
-        text = f"has run for {{}} (median {duration(statistics.median(state.recent_s))})"
+        median_s = statistics.median(state.recent_s)
+        running = [element for element in running if element.seconds > max(SLOW_S, NAMED_FACTOR * median_s)]
+        text = f"has run for {{}} (median {duration(median_s)})"
     else:
         return lines
     return lines + [_running_row(state, element, text) for element in running[:MAX_NAMED]]
+
+
+def is_raised_below(state: MapState, row: CardLine) -> bool:
+    """Return whether the cell of the card ends with the traceback of this row's only error, which names its input."""
+    raises = state.layout.is_cell and state.has_ended and state.has_failed and not state.keeps_stored
+    if not raises or state.problem is not None or state.report.status is not Status.DONE:
+        return False
+    first = min(state.errors, default=None)
+    if first is None or row.is_pattern or list(row.failed) != [first]:
+        return False
+    return bool(read_summary(state.errors[first]).function_name)
 
 
 def _running_row(state: MapState, running: RunningElement, template: str) -> CardLine:
@@ -167,10 +180,10 @@ def details(state: MapState) -> list[str]:
 
 
 def error_details(state: MapState) -> list[str]:
-    """Return the `details` for an error. If the card shows them in the cell that raises it, only name the failures.
+    """Return the `details` for an error. Leave them out if the card shows them in the cell that raises it.
 
-    The card alone is not enough, because the log of a batch runner has only its first state.
+    The log of a batch runner has only the first state of the card. So there the error still names the failures.
     """
     if not state.card_cell or state.card_cell != running_cell():
         return details(state)
-    return [f"  {state.failures.brief(state.name_of)}"] if state.errors else []
+    return [f"  {state.failures.brief(state.name_of)}"] if state.errors and not is_interactive() else []

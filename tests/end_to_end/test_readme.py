@@ -114,7 +114,6 @@ NOTES_OF_THE_DAY = {
     "RustRay is ready with CPUS, after TIME.",
     "Fetched from CELL: model.",
     "data/run_1.csv AttributeError: 'DataFrame' object has no attribute 'y', at CELL:5",
-    "AttributeError for data/run_1.csv",
     "To compute only the rest, run it again with --resume. You may edit the code first.",
     "The notebook has written the first iteration into means. To write the other finished ones: %rustray get fits",
     "Resumed from the run of TIME. The code has changed since.",

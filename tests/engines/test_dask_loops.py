@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.loop_output import assert_figures_in_order
+from tests.support.loops import assert_results_are_visible
 from tests.support.notebook import Notebook
 
 
@@ -57,3 +59,11 @@ def test_figures_stand_below_their_headings() -> None:
         address = client.scheduler.address.replace("tcp://", "dask://")
         notebook.run(f"%load_ext rustray\n%rustray init {address}")
         assert_figures_in_order(notebook)
+
+
+@pytest.mark.parametrize("threads", [1])
+def test_the_card_plots_the_results(client: Any, tmp_path: Path) -> None:
+    address = client.scheduler.address.replace("tcp://", "dask://")
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(f"%load_ext rustray\n%rustray init {address}\nimport rustray")
+        assert_results_are_visible(notebook, tmp_path)

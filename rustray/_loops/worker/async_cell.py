@@ -48,7 +48,7 @@ class AsyncMappedCell(MappedCell):
 
     async def __call__(self, element: object, is_last: bool = False) -> object:
         space = _ElementVariables(self._space, self._private)
-        self._begin(space, element)
+        element = self._begin(space, element)
         try:
             await eval(self._code, space)
             self._series.shared = SharedGlobals((self._space, space))
@@ -59,6 +59,8 @@ class AsyncMappedCell(MappedCell):
             else:
                 self._explain(error, space)
             raise
+        finally:
+            self._sampler.inputs.append(element)
 
 
 def _assigned_globals(code: CodeType) -> set[str]:

@@ -28,10 +28,15 @@ def batch(notebook: Notebook) -> Iterator[Notebook]:
     notebook.client.allow_stdin = True
 
 
-def test_a_notebook_gets_one_card_and_a_brief_error(notebook: Notebook) -> None:
+def test_the_log_of_a_batch_runner_names_the_failures(batch: Notebook) -> None:
+    assert "ZeroDivisionError for n=1; KeyError for n=3" in batch.run(FAILING.format("")).error
+
+
+def test_a_notebook_shows_each_error_once(notebook: Notebook) -> None:
     shown = notebook.run(FAILING.format(""))
-    assert "ZeroDivisionError for n=1; KeyError for n=3" in shown.error
-    assert "KeyError: 3" in shown.card and "KeyError: 3" not in shown.error
+    output = "".join([*shown.html.values(), shown.error])
+    assert output.count("ZeroDivisionError: ") == 1 and "ZeroDivisionError for" not in output
+    assert "KeyError: 3" in shown.card and "KeyError" not in shown.error
     assert not notebook.run(FAILING.format("--keep-errors")).text["stdout"]
 
 

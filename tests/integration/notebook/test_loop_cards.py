@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.loops import run_fresh
+from tests.support.loops import assert_results_are_visible, run_fresh
 from tests.support.notebook import Notebook
 
 SQUARES = "ys = []\nfor x in {}:\n    ys.append(x * x)"
@@ -105,3 +105,7 @@ def test_the_help_leads_to_the_loop(notebook: Notebook) -> None:
     text = notebook.run("%%remote --help\npass").text["stdout"]
     assert "`for` loop" in text.split("\n\n")[1]
     assert text.index("\nloops:") < text.index("\nresults:")
+
+
+def test_the_results_of_an_unfinished_loop_are_visible(notebook: Notebook, tmp_path: Path) -> None:
+    assert_results_are_visible(notebook, tmp_path)

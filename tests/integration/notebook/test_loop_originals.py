@@ -121,6 +121,8 @@ def test_a_new_kernel_gets_copies_or_its_own_objects(tmp_path: Path) -> None:
         assert value_of(notebook, "[len(m.table) for m, _depot in out]") == [1 << 17] * 3
         for name in "runs", "loads":
             assert "needs your own object" in notebook.run(f"%rustray get {name}").text["stderr"]
+        keys = "[run.to_pandas().to_csv() for run in rustray.runs() if run.name == 'loads']"
+        assert "depots[1]" in value_of(notebook, keys)[0]
         start(notebook)
         notebook.run("market.table = np.ones(1 << 17)")
         checks = {

@@ -30,7 +30,7 @@ def patched(notebook: Notebook, name: str, value: object, package: str = "_loops
 def test_a_failed_comprehension_assigns_nothing_and_resumes(notebook: Notebook) -> None:
     line = "%%remote --map --name shares --timeout 600"
     failed = run_fresh(notebook, "ys = [6 // x for x in (1, 0, 3)]", line=line, setup="x = ys = 'old'")
-    assert "for x=0" in failed.error and "[6 // x for x in" in failed.error and "for x in" in failed.card
+    assert "(x=0)" in failed.error and "[6 // x for x in" in failed.error and "for x in" in failed.card
     assert "__cell" not in repr(failed) and "%rustray get" not in failed.error
     assert "is a comprehension" in notebook.run("%rustray get shares").text["stderr"]
     assert notebook.run("x, ys").value == "('old', 'old')"

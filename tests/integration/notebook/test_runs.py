@@ -100,7 +100,7 @@ def test_a_long_run_shows_what_it_has_used(kernel: Notebook, options: str) -> No
     assert "CPU seconds" not in kernel.run(cell).card
     assert "CPU seconds" not in kernel.run("%rustray runs used").value
     kernel.run("usage.USAGE_AFTER_S = 0")
-    assert re.search(line, kernel.run(cell).card)
+    assert bool(re.search(line, kernel.run(cell).card)) == ("--map" not in options)
     assert re.search(line, kernel.run("%rustray runs used").value)
     kernel.run("%rustray close measured")
 

@@ -33,6 +33,11 @@ def test_the_time_left_comes_from_the_pace() -> None:
     assert seconds_left(count, 8.0, 2) is None, "two tasks have no pace yet"
 
 
+def test_the_time_left_counts_down_between_two_results() -> None:
+    count = Count(10, 4, 0, 1)
+    assert [seconds_left(count, 8.0 + quiet_s, 0, quiet_s) for quiet_s in (0, 1, 5, 13)] == [12, 11, 7, None]
+
+
 def test_the_time_left_follows_a_lost_node_but_not_a_pause_between_tasks() -> None:
     pace = PaceClock(0.0)
     for second in range(1, 61):  # two workers finish one task a second each
@@ -213,5 +218,5 @@ def test_a_closed_bar_is_not_closed_again() -> None:
 
 def test_an_estimate_disappears_when_no_task_has_ended_for_that_long() -> None:
     count = Count(total=100, done=99, failed=0, running=1)
-    assert "about 0.5 s left" in bar("", count, 50.0, quiet_s=0.2).text()
+    assert "about 0.3 s left" in bar("", count, 50.0, quiet_s=0.2).text()
     assert "left" not in bar("", count, 52.0, quiet_s=2.2).text()

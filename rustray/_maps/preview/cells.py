@@ -1,0 +1,63 @@
+"""Turns the user's values into the cells of a preview. No `__repr__` of the user runs."""
+
+from __future__ import annotations
+
+import datetime
+import os
+from collections.abc import Mapping
+from decimal import Decimal
+from fractions import Fraction
+from itertools import islice
+from pathlib import PurePath
+from typing import Any
+
+from rustray._base.errors.short_values import is_secret, short
+from rustray._base.model.previews import Cell
+
+MAX_COLUMNS = 12
+MAX_CHARS = 40
+MAX_EXACT = 2**53
+"""A browser reads each number as a float, which has no larger exact integers."""
+MAX_MAGNITUDE = 1e300
+_ARRAY_LIBRARIES = frozenset({"numpy", "torch", "jaxlib", "jax"})
+
+
+def cells_of(row: Mapping[Any, object]) -> dict[str, Cell]:
+    return {
+        column_name(name): "<hidden>" if is_secret(name) else cell_of(value)
+        for name, value in islice(row.items(), MAX_COLUMNS)
+    }
+
+
+def column_name(name: object) -> str:
+    return _shortened(name if isinstance(name, str) else short(name))
+
+
+def cell_of(value: Any) -> Cell:
+    kind = type(value)
+    if value is None:
+        return None
+    if isinstance(value, float):
+        return float(value)
+    if isinstance(value, str | PurePath):
+        return _shortened(os.fspath(value))
+    if isinstance(value, datetime.date):
+        return value.isoformat().removesuffix("T00:00:00").replace("T", " ")
+    if kind.__module__.partition(".")[0] in _ARRAY_LIBRARIES and getattr(value, "shape", None) == ():
+        if getattr(value.dtype, "kind", "") in ("M", "m"):  # `item` may return the nanoseconds
+            return str(value).partition(".")[0].removesuffix("T00:00:00").replace("T", " ")
+        value = value.item()
+    if isinstance(value, float | Decimal):
+        return float(value)
+    if (
+        isinstance(value, int | Fraction)
+        and not isinstance(value, bool)
+        and -MAX_MAGNITUDE < value < MAX_MAGNITUDE
+    ):
+        return int(value) if isinstance(value, int) and abs(value) <= MAX_EXACT else float(value)
+    return _shortened(short(value))
+
+
+def _shortened(text: str) -> str:
+    """A long text keeps its end, which identifies a path."""
+    return str(text) if len(text) <= MAX_CHARS else "…" + text[1 - MAX_CHARS :]
