@@ -109,7 +109,7 @@ def test_a_worker_sends_a_large_table_only_once(notebook: Notebook) -> None:
 
 def test_a_new_kernel_gets_copies_or_its_own_objects(tmp_path: Path) -> None:
     notebook = Notebook(JPY_SESSION_NAME=str(tmp_path / "study.ipynb"))
-    cells = {"agents": AGENTS, "runs": RUNS, "loads": LOADS}
+    cells = {"agents": AGENTS, "runs": RUNS, "keys": LOADS}
     try:
         notebook.run(OPEN)
         start(notebook, bad=2)
@@ -119,16 +119,16 @@ def test_a_new_kernel_gets_copies_or_its_own_objects(tmp_path: Path) -> None:
         notebook.restart()
         notebook.run(f"{OPEN}\n%rustray get agents")
         assert value_of(notebook, "[len(m.table) for m, _depot in out]") == [1 << 17] * 3
-        for name in "runs", "loads":
+        for name in "runs", "keys":
             assert "needs your own object" in notebook.run(f"%rustray get {name}").text["stderr"]
-        keys = "[run.to_pandas().to_csv() for run in rustray.runs() if run.name == 'loads']"
+        keys = "[run.to_pandas().to_csv() for run in rustray.runs() if run.name == 'keys']"
         assert "depots[1]" in value_of(notebook, keys)[0]
         start(notebook)
         notebook.run("market.table = np.ones(1 << 17)")
         checks = {
             "agents": f"all({ARE_OWN})",
             "runs": f"out == sims and {COUNTS} == [1] * 4",
-            "loads": "list(load) == depots",
+            "keys": "list(load) == depots",
         }
         for name, cell in cells.items():
             assert "1 computed" in notebook.run(f"%%remote --map --name {name} --resume\n{cell}").card
