@@ -26,7 +26,9 @@ after a program has submitted many functions together that all turned out to be 
 def may_run_beside(cls: SchedulingClass, lease: Lease) -> bool:
     """Return whether the class is quick, and the lease runs a longer task of the same job that may be slowed down."""
     other = lease.demand.cls
-    is_longer = other.level > cls.level and lease.counted and not lease.blocked
+    # An idle lease returns in a moment, with a worker that has its imports. An extra slot would need a new worker.
+    has_task = lease.counted and not lease.blocked and lease.demand.running > 0
+    is_longer = other.level > cls.level and has_task
     return is_longer and other.job is cls.job and not (cls.pinned or other.shape.permanent)
 
 

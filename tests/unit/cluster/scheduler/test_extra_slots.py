@@ -29,6 +29,13 @@ def test_quick_task_starts_beside_a_long_task_of_its_job() -> None:
     assert at_wake(env).result == "grant 2 of quick to 1 on n1"
 
 
+def test_the_next_loop_waits_for_the_idle_workers_of_the_last_one() -> None:
+    env = full(cpus=2).demand("long", 0).cls("next", predicted=None).demand("next", 1)
+    revoked = int(env.result.split()[1])
+    assert env.tick(0.02).demand("next", 2).tick(0.02).held().get("next") is None
+    assert env.returned(revoked).result == "grant 3 of next to 1 on n1"
+
+
 def test_higher_priority_suspends_a_task_of_the_same_job() -> None:
     assert at_wake(full().cls("urgent", priority=1).demand("urgent", 1)).result == "suspend 1"
 
