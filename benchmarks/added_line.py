@@ -3,6 +3,7 @@
     python -m benchmarks.added_line --pairs 3 [image_sum groupby ...]
 
 Each round has a new kernel, so no worker has seen the variables of a loop. The order of the sides alternates.
+The name first_loop also measures the start of the workers, before all other loops of a round.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ from remote_cell import run
 from rows import ROWS
 from systems import WORKERS, wait_until_idle
 
-ALL_LOOPS = LOOPS | ORDINARY_LOOPS
+FIRST_LOOP = "first_loop"
+ALL_LOOPS = LOOPS | ORDINARY_LOOPS | {FIRST_LOOP: ORDINARY_LOOPS["ode"]}
+START = f"rustray.init('local', num_cpus={WORKERS})"
+END_OF_LOKY = "joblib.externals.loky.get_reusable_executor(WORKERS).shutdown()"
 SAMPLING_SHARE = 0.03
 """Measuring the memory takes at most this share of one core."""
 WARM_UP = {
@@ -83,6 +87,17 @@ def printing_peak(key: str, side: str) -> Iterator[None]:
     print(key, side, max(1.0, (max(samples) - samples[0]) / 1e6), flush=True)
 
 
+def run_cold(client: BlockingKernelClient, side: str, cell: str) -> float:
+    """Return the seconds of a cell and of the start of its workers. The next side finds an idle machine."""
+    if side == "rustray":
+        seconds = run(client, START) + run(client, cell)
+        wait_until_idle()
+    else:
+        seconds = run(client, cell)
+        run(client, END_OF_LOKY)
+    return seconds
+
+
 def measure(client: BlockingKernelClient, name: str, sides: list[str]) -> None:
     loop = ALL_LOOPS[name]
     plain = textwrap.dedent(loop.plain).strip()
@@ -98,9 +113,13 @@ def measure(client: BlockingKernelClient, name: str, sides: list[str]) -> None:
     for side in sides:
         if not cells[side]:
             continue
-        run(client, WARM_UP[side])
-        with printing_peak(memory_key, side) if has_memory_row else contextlib.nullcontext():
-            print(f"line_{name}", side, run(client, cells[side]), flush=True)
+        if name == FIRST_LOOP:
+            seconds = run_cold(client, side, cells[side])
+        else:
+            run(client, WARM_UP[side])
+            with printing_peak(memory_key, side) if has_memory_row else contextlib.nullcontext():
+                seconds = run(client, cells[side])
+        print(f"line_{name}", side, seconds, flush=True)
         run(client, f"results[{side!r}] = np.array({loop.result}, float)")
         run(client, FORGET.format("of_loop"))
         Path("cube.bin").unlink(missing_ok=True)  # the disk would still write it during the next side
@@ -113,14 +132,17 @@ def run_round(names: list[str], sides: list[str]) -> None:
     variables = {name: value for name, value in os.environ.items() if not name.endswith("_NUM_THREADS")}
     manager, client = start_new_kernel(env=variables)
     try:
-        run(client, f"%load_ext rustray\nrustray.init('local', num_cpus={WORKERS})")
-        run(client, f"WORKERS = {WORKERS}\n{SETUP}")
+        run(client, f"%load_ext rustray\nWORKERS = {WORKERS}\n{SETUP}\nof_all = {{*globals(), 'of_all'}}")
+        if FIRST_LOOP in names:
+            measure(client, FIRST_LOOP, sides)
+        else:
+            run(client, START)
         for code in WARM_UP.values():
             run(client, code)
-        run(client, "of_all = {*globals(), 'of_all'}")
         wait_until_idle()
         for name in names:
-            measure(client, name, sides)
+            if name != FIRST_LOOP:
+                measure(client, name, sides)
     finally:
         client.stop_channels()
         manager.shutdown_kernel()

@@ -115,6 +115,7 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   `%%remote --map`. For joblib, each loop is rewritten by hand, mostly into one block for each worker. The workers have
   done their imports, and the plain loop's BLAS may use all cores. The loops of [ordinary_loops.py](ordinary_loops.py)
   also run with joblib as people write it: `Parallel(2)(delayed(f)(x) for x in xs)`. They may be measured with PyArrow.
+  Only the first loop of a new kernel includes `rustray.init`, and on both sides the start of the workers.
 - [wide_loops.py](wide_loops.py) runs the loops of [wide_cells.py](wide_cells.py) with 16 workers whose iterations
   mostly sleep. Its figures for 16 and 64 cores are estimates. `Pool` is forked in the cell, and runs in every round
   only for the product of fits. The plain loop runs once.

@@ -32,7 +32,7 @@ PROGRAMS = {
     "primes": "example_programs primes",
     "code": "user_code",
     "line": "added_line",
-    "readme": "added_line bootstrap csv_files spots ode forests small_groups short_texts",
+    "readme": "added_line bootstrap csv_files spots ode forests small_groups short_texts first_loop",
     "wide": "wide_loops",
     "wide_shapes": "wide_loops even rising falling mostly_done nested",
     "typical_files": "typical_maps typical_files",
@@ -106,7 +106,11 @@ COPIES_MODEL = "Each cell gets a new copy of the model and its tokenizer, and co
 RECORDS_FILES = "A map records the version of each file, for the cache and resume."
 OWN_PICKLES = "Each input and each value has its own pickle. joblib pickles a whole batch at once."
 SENDS_ARRAYS = "Each array goes to the kernel, which writes it in the order of the loop."
-KEYS = "The kernel alone reads the inputs, and computes a key for each, so that a failed loop can resume."
+READS_INPUTS = "The kernel alone reads the inputs, and writes each result in the order of the loop."
+WATCHES_GROUPS = (
+    "The kernel cuts the groups before the start, and workers check that each group is unchanged."
+)
+STARTS = "The cluster starts, and imports the notebook's packages for later workers meanwhile."
 ALL = "pool dask ray frisky"
 
 
@@ -202,7 +206,7 @@ def _large_values(engine: str) -> list[Row]:
 
 
 TYPICAL = "Typical map cells: the CPU time of all processes"
-IN_README = "Five ordinary loops, and two with very short iterations"
+IN_README = "Five ordinary loops, two with very short iterations, and a first loop"
 ADDED_LINE = "Plain loops with one added line"
 SLEEPING = "Loops with 16 workers and sleeping iterations"
 AT_16 = "Estimates for 16 cores"
@@ -230,8 +234,9 @@ SECTIONS = {
         _in_readme("spots", "counts the spots in 24 images"),
         _in_readme("csv_files", "summarizes 80 CSV files"),
         _in_readme("bootstrap", "resamples a median 240 times"),
-        _in_readme("small_groups", "fits 700 small groups of a table", reason=KEYS),
-        _in_readme("short_texts", "scores 30,000 short texts", reason=KEYS),
+        _in_readme("small_groups", "fits 700 small groups of a table", reason=WATCHES_GROUPS),
+        _in_readme("short_texts", "scores 30,000 short texts", reason=READS_INPUTS),
+        _in_readme("first_loop", "solves the 8 equations in a new kernel, and starts the workers", reason=STARTS),
     ],
     ADDED_LINE: [
         _added_line("image_sum", "adds up 1,500 images of 2 MB", reason=SENDS_ARRAYS),
@@ -239,13 +244,13 @@ SECTIONS = {
         _added_line("memmap", "fills a memory map with 900 images", reason=SENDS_ARRAYS),
         _added_line("grid", "fills a grid of 1,200 × 400 numbers"),
         _added_line("iterrows", "fits 3,000 rows of `iterrows`"),
-        _added_line("groupby", "fits 2,100 groups of a table", reason=KEYS),
+        _added_line("groupby", "fits 2,100 groups of a table", reason=WATCHES_GROUPS),
         _added_line("frames", "scores 240 video frames from a generator"),
         _added_line("big_dict", "reads a dict of 300,000 records", reason="Workers check that the dict is unchanged."),
         _added_line("uneven", "has ten iterations of uneven length"),
         _added_line("blas", "solves 48 systems with BLAS, which uses all cores already"),
         _added_line("numba", "calls a Numba function, which each worker compiles again"),
-        _added_line("generator", "scores 90,000 short texts from a generator", reason=KEYS),
+        _added_line("generator", "scores 90,000 short texts from a generator", reason=READS_INPUTS),
     ],
     "From which length of an iteration the line pays": [
         _added_line(f"{length}_us", f"has iterations of {length / 1000:g} ms") for length in ITERATIONS_US
