@@ -1,4 +1,4 @@
-"""Finds out whether a function or cell can change its input, or compares it with `is`. The result is only for a note.
+"""Finds out whether a function can change its input, or compares it with `is`. The result is only for a note.
 
 The search follows the input through names, items and attributes, and into the user's functions. It takes a library's
 function for a reader, unless its name or an argument such as `out=` says otherwise. With the opposite rule, each call
@@ -80,16 +80,7 @@ class InputChanges:
                 self._functions[name].append(function)
         self._trees: dict[str, list[_Definition]] = {}
         self._followed: set[object] = set()
-        self._loop_names: _Names = {}  # the functions of a cell see them as global variables
         self._is_found = False
-
-    def in_cell(self, source: str) -> bool:
-        """`source` is the loop that `cell_tree` makes of a cell. The texts of its writes may follow it."""
-        loop = _parse(source).body[0]
-        assert isinstance(loop, ast.For)
-        self._bind(loop.target, _Alias.INPUT, self._loop_names)
-        self._visit_all(loop.body, dict(self._loop_names))
-        return self._is_found
 
     def in_callable(self, function: object, bound: int = 0, keywords: Iterable[str] = ()) -> bool:
         """The first `bound` parameters and the `keywords` get no input."""
@@ -144,7 +135,7 @@ class InputChanges:
         """Search the user's functions of this name, if they get the input."""
         positional = [self._alias(argument, names) for argument in call.args]
         by_keyword = {keyword.arg: self._alias(keyword.value, names) for keyword in call.keywords}
-        if not (any(positional) or any(by_keyword.values()) or self._loop_names):
+        if not (any(positional) or any(by_keyword.values())):
             return
         is_spread = by_keyword.get(None) or any(
             alias and isinstance(argument, ast.Starred)
@@ -160,10 +151,7 @@ class InputChanges:
                 passed = dict(zip(parameters, positional, strict=False)) | by_keyword
                 if is_spread:
                     passed = dict.fromkeys(parameters, _Alias.INPUT)
-                inner = {key: alias for key, alias in self._loop_names.items() if key not in parameters}
-                self._enter(
-                    definition, inner | {key: alias for key, alias in passed.items() if key and alias}
-                )
+                self._enter(definition, {key: alias for key, alias in passed.items() if key and alias})
 
     # -- statements ------------------------------------------------------------------------------------
 

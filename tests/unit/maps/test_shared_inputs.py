@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import gc
 import itertools
 import pickle
@@ -14,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from rustray._cells.worker_cell import cell_tree, compiled
 from rustray._maps.driver import shared_inputs
 from rustray._maps.driver.inputs import grid
 from rustray._runtime.client import clock
@@ -52,7 +50,7 @@ class Program:
     def named(self, function: str = "ablate", inputs: str = "model.parts") -> set[str]:
         self.notes.clear()
         subject = Subject(function, eval(function, self.space))
-        shared_inputs.note_shared_inputs(eval(inputs, self.space), subject=subject, cell=None)
+        shared_inputs.note_shared_inputs(eval(inputs, self.space), subject=subject)
         return set(re.findall(r"`(\w+)`", "".join(self.notes))) - {"is"}
 
 
@@ -178,15 +176,6 @@ def test_plain_data_gets_the_note_only_if_the_code_can_change_it(
     define(program, tmp_path, f"data = {data}\ndef work(x):\n    len(data)\n{indent(body, '    ')}")
     expected = {"data"} if (data, body) in WRONG else set()
     assert program.named("work", "data") == expected
-
-    program.notes.clear()
-    source = f"len(data)\n{body.replace('return ', '')}"
-    variables = {name: value for name, value in program.space.items() if name in source and name != "x"}
-    subject = Subject("cell", ast.unparse(cell_tree(source, "<cell>", "x")), variables)
-    shared_inputs.note_shared_inputs(
-        program.space["data"], subject=subject, cell=compiled(source, "<cell>", "x")
-    )
-    assert len(program.notes) == len(expected)
 
 
 @pytest.mark.parametrize(
