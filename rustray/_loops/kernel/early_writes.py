@@ -21,6 +21,7 @@ from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs import LoopInputs
 from rustray._loops.kernel.replay import Replay, rows_of
+from rustray._loops.kernel.write_phases import Phase
 from rustray._maps.records import LARGE_LOOP_BYTES
 from rustray._maps.state import MISSING, MapState
 
@@ -68,8 +69,8 @@ class EarlyWrites:
         self._state = state
         self._replay = replay
         self._space = space
-        if replay.needed_change:
-            state.set_memory_advice(WAITING.format(replay.needed_change))
+        if replay.writes.phase is Phase.WAITING:
+            state.set_memory_advice(WAITING.format(replay.writes.needed_change))
 
     def step(self) -> bool:
         """Write some of the iterations before the first gap. Return whether more are ready. Raises their errors."""
@@ -77,11 +78,12 @@ class EarlyWrites:
         originals = self._replay.originals
         assert originals is not None
         originals.release_inputs(state)
-        if originals.changes and not self._replay.needed_change:
-            self._replay.needed_change = "let the body change a copy of its input"
-            state.set_memory_advice(WAITING.format(self._replay.needed_change))
+        writes = self._replay.writes
+        if originals.changes and writes.phase is Phase.EARLY:
+            writes.wait("let the body change a copy of its input")
+            state.set_memory_advice(WAITING.format(writes.needed_change))
             state.set_written(state.written, is_writing=False)
-        if self._replay.needed_change or self._replay.has_failed:
+        if writes.phase is not Phase.EARLY:
             return False
         # Nothing could repair a half-written iteration. But a second interrupt must end an ordered line that hangs.
         with delaying_interrupts(only_first=True):

@@ -73,7 +73,7 @@ def remove_after_refusal(space: dict[str, Any], name: str, replay: Replay) -> st
     """
     plan = replay.plan
     assert plan is not None
-    if not (replay.written or replay.has_failed):
+    if not (replay.written or replay.writes.has_failed):
         return ""
     written = {variable for variable in space.keys() & plan.body.written_names if is_result(space[variable])}
     files = {variable: file for variable in written if (file := file_of(space[variable])) is not None}
