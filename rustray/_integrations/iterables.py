@@ -16,6 +16,8 @@ class LibraryIterable(NamedTuple):
     ----------
     are_groups, by
         Whether it gives pairs of a key and a copy of a group, and the columns or other values that define the groups.
+    table
+        The table of these groups, if its cells may have Python objects.
     named_group
         Turns a key and its group into the input of `rustray.map`, if that is not the group itself.
     blocks
@@ -32,6 +34,7 @@ class LibraryIterable(NamedTuple):
 
     are_groups: bool = False
     by: object = None
+    table: object = None
     named_group: Callable[[object, Any], object] | None = None
     blocks: Callable[[], Blocks | None] | None = None
     is_fixed: bool = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 from typing import Any
 
-from rustray._integrations import class_name
+from rustray._integrations import class_name, package_of
 
 _BY_MODULE = {
     "networkx.classes.": ("__networkx_cache__",),
@@ -35,11 +35,14 @@ def cache_attributes(kind: type) -> frozenset[str]:
 
 
 def canonical_parts(value: Any) -> tuple[object, ...] | None:
-    """Return the content of a compressed sparse matrix or of a masked array, or None for any other value.
+    """Return the content of a compressed sparse matrix, a masked array or a search tree, or None for any other value.
 
     `spsolve` and many other functions sort the indices of their argument in place, which changes no entry.
     A masked array stores its default fill value at the first use, for example in `filled()` or `repr`.
+    The trees of scikit-learn count the steps of their queries.
     """
+    if type(value).__name__ in ("KDTree", "BallTree") and package_of(type(value)) == "sklearn":
+        return tuple(value.get_arrays())
     if class_name(type(value)) in ("numpy.ma.MaskedArray", "numpy.ma.core.MaskedArray"):
         return value.data, value.mask, value.view().fill_value, value.hardmask
     if not (str(type(value).__module__).startswith("scipy.sparse.") and hasattr(value, "sort_indices")):

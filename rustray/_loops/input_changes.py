@@ -17,6 +17,7 @@ from rustray._cells.variables.random_states import global_generators
 from rustray._integrations import package_of
 from rustray._integrations.array_copies import can_put_data, data_of, gradient_state, put_data
 from rustray._integrations.random_numbers import dump_state, is_generator, load_state
+from rustray._integrations.read_caches import cache_attributes
 from rustray._loops.read_only import WatchedObject
 from rustray._pickling.serialization.inventory import (
     Contents,
@@ -197,8 +198,11 @@ class WatchedInput:
 
     def _changed_contents(self) -> Iterator[ContentsChange]:
         for value in self._open:
-            change = _difference(value, self.inventory.contents[id(value)], contents_of(value))
-            if change.items is not None or change.attributes or change.removed:
+            before = self.inventory.contents[id(value)]
+            change = _difference(value, before, contents_of(value))
+            # Reading a `cached_property` changes nothing that other inputs could notice.
+            filled = cache_attributes(type(value)).difference(before.attributes) if change.attributes else ()
+            if change.items is not None or change.attributes.keys() - filled or change.removed:
                 yield change
 
 

@@ -230,9 +230,9 @@ class Linker:
                 raise SerializationError(IN_SET.format(type(part).__name__, link.root))
         copied = {}
         for number, (part, link) in enumerate(zip(linked, links, strict=True)):
-            # A worker has each variable, and cannot raise for a part that its pickle has left out.
+            # A worker may lack a variable, or a part that a pickle has left out. So an input always has its copies.
             needs_original = id(part) in needed or (bool(changes) and link.is_of_input)
-            if not (needs_original if self._is_one_receiver else len(link.path) == 1):
+            if not (needs_original and self._is_one_receiver):
                 copied[number] = part
         groups = [{number: part} for number, part in copied.items()]
         if len(groups) > SEPARATE_COPIES:

@@ -64,13 +64,6 @@ def test_functions_in_results_see_the_variables_of_the_notebook(notebook: Notebo
     assert notebook.run("__builtins__.__name__").value == "'builtins'"
 
 
-def test_a_result_of_a_map_keeps_copies_only_for_the_variables_of_its_element(notebook: Notebook) -> None:
-    run(notebook, "fine if dt else lambda: scale", "'dt in [0, 2]' -o out", METHODS)
-    assert notebook.run("scale = 5\n[f() for f in out], dt").value == "([5, 6], 100)"
-    run(notebook, "import colorsys\nlambda: colorsys.__name__", "'k in [0]' -o out")
-    assert notebook.run("out[0]()").value == "'colorsys'"
-
-
 def test_the_cache_compares_only_the_variables_that_a_function_gets_from_the_notebook(
     notebook: Notebook,
 ) -> None:

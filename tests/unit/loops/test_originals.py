@@ -133,6 +133,33 @@ EQUAL = {
         "for model in models: model.fit(X, X[:, 0])",
         "ridge.coef_.tolist(), models[1].predict(X).tolist()",
     ),
+    "objects_in_groups": (
+        "df = pd.DataFrame({'x': [1, 2, 2], 'sim': sims})",
+        "for x, group in df.groupby('x'):\n    for s in group.sim: s.run()",
+        "[s.history for s in sims]",
+    ),
+    "objects_in_rows": (
+        "df = pd.DataFrame({'x': [1, 2, 2], 'sim': sims})",
+        "for i, row in df.iterrows():\n    row['x'] = row.sim.run().k\n    out.append(row.sim)",
+        "[s.history for s in sims], out == sims, list(df.x)",
+    ),
+    "generator_that_continues": (
+        "def chosen():\n    count = 0\n    for s in sims:\n        yield s\n        count += 1",
+        "for s in chosen(): s.run()",
+        "[s.history for s in sims]",
+    ),
+    "shared_cached_property": (
+        "class Grid:\n    w = functools.cached_property(lambda self: X.sum())\n"
+        "grid = Grid(); sims = [Sim(n, grid) for n in range(3)]",
+        "for s in sims: out.append(s.config.w * s.run().k)",
+        "out, sims[1].history",
+    ),
+    "search_trees": (
+        "from sklearn.neighbors import KNeighborsRegressor\n"
+        "models = [KNeighborsRegressor(k).fit(X, X[:, 0]) for k in (1, 2)]",
+        "for m in models: out.append(m.predict(X).tolist())",
+        "out",
+    ),
     "library_cache": (
         "import scipy.interpolate\ncurve = scipy.interpolate.CubicSpline([0, 1, 2], [1, 3, 2])",
         "for f in curve, curve: out.append(float(f(0.5)))",
@@ -147,8 +174,8 @@ SLOW = {
     ),
     "xarray": (
         "import xarray\ndata = xarray.Dataset({'a': ('t', [1.0, 2]), 'b': ('t', [3.0, 4])})",
-        "for part in data.values(): part *= slow(1)",
-        "data.b.values.tolist()",
+        "for part in data.values():\n    part.attrs['a'] = 1\n    part *= slow(1)",
+        "data.b.values.tolist(), data.b.attrs",
     ),
 }
 REFUSED = {
@@ -157,6 +184,16 @@ REFUSED = {
         "sims[2].config = sims[0].history",
         "for s in (s for s in sims):\n    if not s.k: s.run()",
         "also a part of another input",
+    ),
+    "generator_that_looks_back": (
+        "def saved():\n    for s in sims:\n        yield s\n        print(s.history)",
+        "for k, s in enumerate(saved()): s.run()",
+        "after its `yield`",
+    ),
+    "shared_generator": (
+        "rng = np.random.default_rng(); sims = [Sim(n, rng) for n in range(3)]",
+        "for s in sims: out.append(s.config.normal())",
+        "Copies would all give the same numbers",
     ),
     "read_by_the_body": ("", "for s in sims: out.append(s.run().k + len(sims))", "does not read `sims`"),
     "read_by_an_ordered_line": (
