@@ -14,7 +14,6 @@ from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from rustray._cells.variables.random_states import global_generators
-from rustray._integrations import package_of
 from rustray._integrations.array_copies import can_put_data, data_of, gradient_state, put_data
 from rustray._integrations.random_numbers import dump_state, is_generator, load_state
 from rustray._integrations.read_caches import cache_attributes
@@ -127,14 +126,6 @@ def _difference(value: object, before: Contents, after: Contents) -> ContentsCha
     return ContentsChange(value, after.keys, after.items, attributes, removed)
 
 
-def _holds_pointer(contents: Contents) -> bool:
-    """Return whether an object has state in compiled code, as a booster of XGBoost has. Only its pickle shows that."""
-    for kind in set(map(type, contents.attributes.values())):
-        if package_of(kind) in ("ctypes", "_cffi_backend") or kind.__name__ in ("PyCapsule", "SwigPyObject"):
-            return True
-    return False
-
-
 def _watch_unseen(value: Any) -> Callable[[], bool] | None:
     """For an object with state that `WatchedObject` ignores, return a function that tells whether it has changed."""
     if is_generator(value):
@@ -169,21 +160,36 @@ class WatchedInput:
         inventory.read_all()
         self._open: list[object] = []
         self._closed: list[WatchedObject] = []
+        self._holders: set[int] = set()
         self._unseen: list[tuple[object, Callable[[], bool]]] = []
         has_library_objects = any(role_of(type(value)) is Role.VALUE for value in variables.values())
-        for key, value in inventory.objects.items():
+        for value in inventory.objects.values():
             kind = type(value)
             role = role_of(kind)
-            if role is Role.OPEN and not _holds_pointer(inventory.contents[key]):
+            if role is Role.OPEN:
                 self._open.append(value)
                 has_library_objects |= kind not in _BUILTIN and not _is_own(kind)
             elif (has_changed := _watch_unseen(value)) is not None:
                 self._unseen.append((value, has_changed))
             elif role is not Role.PASSAGE and (role is not Role.CODE or is_sent_with_code(value)):
                 self._closed.append(WatchedObject(value))
+        self._close_holders({id(state.value) for state in self._closed if not state.is_comparable})
         self._whole = None
         if has_library_objects:
             self._whole = WatchedObject([value for value in variables.values() if id(value) not in known])
+
+    def _close_holders(self, hidden: set[int]) -> None:
+        """The pixels of a PIL image are in a compiled object without a pickle. Only the image's pickle shows them."""
+        while hidden:
+            holders = {
+                key: WatchedObject(value)
+                for key, value in self.inventory.objects.items()
+                if key not in self._holders
+                and not hidden.isdisjoint(map(id, self.inventory.contents[key].children()))
+            }
+            self._holders.update(holders)
+            self._closed += holders.values()
+            hidden = {key for key, state in holders.items() if not state.is_comparable}
 
     def changes(self) -> list[Change]:
         """Raises CannotPutBack."""

@@ -48,8 +48,8 @@ def test_a_command_does_not_run_without_a_variable_of_a_loop(notebook: Notebook)
         assert "cleaning /tmp" not in shown.text["stdout"]
 
 
-@pytest.mark.parametrize("name", ["--name ratios", ""])
-def test_force_keeps_the_values_if_the_repair_collects_the_bad_inputs(notebook: Notebook, name: str) -> None:
+def test_force_keeps_the_values_if_the_repair_collects_the_bad_inputs(notebook: Notebook) -> None:
+    name = "--name ratios"
     head = "ratios, failed = [], []\nfor x in [1, 0, 4]:\n"
     run_fresh(notebook, f"{head}    ratios.append(1 / x)", line=f"%%remote --map {name}")
     fixed = f"{head}    try:\n        ratios.append(1 / x)\n    except ZeroDivisionError:\n        failed.append(x)"

@@ -195,6 +195,11 @@ REFUSED = {
         "for s in sims: out.append(s.config.normal())",
         "Copies would all give the same numbers",
     ),
+    "pixels": (
+        "from PIL import Image\nimages = [Image.new('L', (2, 2))]",
+        "for image in images:\n    image.paste(9, (0, 0, 1, 1))\n    image.info['a'] = slow(1)",
+        "cannot put",
+    ),
     "read_by_the_body": ("", "for s in sims: out.append(s.run().k + len(sims))", "does not read `sims`"),
     "read_by_an_ordered_line": (
         "",
