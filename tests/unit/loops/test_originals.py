@@ -105,6 +105,7 @@ EQUAL = {
         "[(t.to_csv(), list(t.dtypes)) for t in tables]",
     ),
     "rows": ("", "for row in X: row /= slow(row[0])", "X.tolist()"),
+    "records_of_an_array": ("A = np.ones(2, 'f8, f8')", "for r in A: r['f1'] = slow(r['f0'])", "A.tolist()"),
     "columns": ("", "for column in X.T: column /= slow(column[0])", "X.tolist()"),
     "sum_before_the_change": (
         "total = np.zeros(3)",
