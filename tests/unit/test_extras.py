@@ -53,3 +53,9 @@ def test_extras_contain_the_imports_of_notebooks(path: Path) -> None:
 def test_extras_contain_the_imports_of_examples(path: Path) -> None:
     examples = {other.stem for other in path.parent.glob("*.py")}
     assert imported(path.read_text()) - examples <= provided("notebook", "examples")
+
+
+def test_each_install_line_of_the_readme_is_enough_for_the_quickstart() -> None:
+    lines = re.findall(r'"\.\[(.*?)\]"', (ROOT / "README.md").read_text())
+    needed = imported(python_of(ROOT / "notebooks" / "quickstart.ipynb"))
+    assert lines and all(needed <= provided(*extras.split(",")) for extras in lines)
