@@ -66,6 +66,8 @@ def function(name: str, **changes: Any) -> dict[str, Any]:
         "maps": [],
         "last": NOW,
         "mean_s": None,
+        "max_s": None,
+        "wait_mean_s": None,
         "peak_memory": 0,
     }
     return {"name": name, **made, **changes}

@@ -14,9 +14,7 @@ export interface IPage {
   cluster: string;
 }
 
-/** A hidden page stays loaded for this time, so that the user can switch between tabs quickly. */
-const UNLOAD_MS = 10000;
-
+// A hidden page stays loaded, so it keeps its tab and its zoom. It closes its connection itself: see `page.js`.
 class Page extends IFrame {
   constructor(
     private server: RustRayServer,
@@ -37,11 +35,6 @@ class Page extends IFrame {
     }
   }
 
-  dispose(): void {
-    window.clearTimeout(this._unload);
-    super.dispose();
-  }
-
   protected onAfterAttach(): void {
     if (this.isVisible) {
       this.load();
@@ -49,12 +42,7 @@ class Page extends IFrame {
   }
 
   protected onAfterShow(): void {
-    window.clearTimeout(this._unload);
     this.load();
-  }
-
-  protected onAfterHide(): void {
-    this._unload = window.setTimeout(() => this.unload(), UNLOAD_MS);
   }
 
   private async load(): Promise<void> {
@@ -84,7 +72,6 @@ class Page extends IFrame {
 
   private _frame: HTMLIFrameElement;
   private _loaded: Theme | null = null;
-  private _unload = 0;
 }
 
 /** Return the HTML of a page with one line of text. */

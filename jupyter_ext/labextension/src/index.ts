@@ -6,6 +6,7 @@ import { INotebookTracker } from '@jupyterlab/notebook';
 import { continueCards, handleOutputLinks } from './cards';
 import { addCommands, CommandIDs } from './commands';
 import { DashboardTab } from './dashboard';
+import { notifyAboutEndedRuns } from './notifications';
 import { runActions } from './run_tab';
 import { RustRayServer, SAVED, Theme } from './server';
 import { Sidebar } from './sidebar';
@@ -49,6 +50,7 @@ const plugin: JupyterFrontEndPlugin<void> = {
     themes?.themeChanged.connect(() => tabs.forEach(tab => tab.content.setTheme(theme())));
     notebooks.widgetAdded.connect((_, panel) => {
       continueCards(panel);
+      notifyAboutEndedRuns(panel, app.shell);
       handleOutputLinks(panel, id =>
         server.run(SAVED, id).then(
           run => runs.openRun(SAVED, run),

@@ -18,7 +18,7 @@ interface ISparklineProps {
 }
 
 export function Sparkline(props: ISparklineProps): JSX.Element {
-  const points = line(props.times, props.values, props.limit ?? Math.max(...props.values, 1));
+  const points = line(props.times, props.values, props.limit ?? Math.max(...props.values, 0));
   const first = points[0]?.[0] ?? WIDTH;
   const text = points.map(point => point.join(',')).join(' ');
   return (

@@ -72,7 +72,7 @@ class OwnerMetrics(NamedTuple):
     running, suspended
         By node, the number of workers that run these tasks.
     waits
-        Number of tasks by bucket of SECONDS, from submission to start.
+        Number of tasks by bucket of SECONDS, from submission to start. An element waits from the start of its map.
     waited
         Sum of these waiting times.
     retried
@@ -278,13 +278,14 @@ class FunctionMetrics:
 
     def add_owned(self, row: OwnerMetrics) -> None:
         self.wait.merge(row.waits, row.waited)
-        self.ahead -= sum(row.waits.values())
         self.finished += row.finished
         self.failed += row.failed
         self.cancelled += row.cancelled
         self.retried += row.retried
         if row.map:
             self._elements.update(finished=row.finished, failed=row.failed, cancelled=row.cancelled)
+        else:
+            self.ahead -= sum(row.waits.values())
         # It is shown when the map has no unfinished elements, or when its owner has died.
         self.map = row.map and row.map | {"running": 0, "waiting": 0, "remaining_s": None}
 
@@ -332,6 +333,7 @@ class FunctionMetrics:
             "p50_s": limited(run.quantile(0.5)),
             "p95_s": limited(run.quantile(0.95)),
             "max_s": longest,
+            "wait_mean_s": wait.mean,
             "wait_p50_s": wait.quantile(0.5),
             "wait_p95_s": wait.quantile(0.95),
             "cpu_s": self.cpu,

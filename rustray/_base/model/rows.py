@@ -236,6 +236,7 @@ class FunctionRow(TypedDict):
     p50_s: float | None
     p95_s: float | None
     max_s: float | None
+    wait_mean_s: float | None
     wait_p50_s: float | None
     wait_p95_s: float | None
     cpu_s: float

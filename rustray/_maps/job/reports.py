@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from rustray._base.metrics.functions import OwnerMetrics
+from rustray._base.metrics.histogram import Histogram
 from rustray._base.model.pauses import growing_pause
 from rustray._base.model.rows import MapRow
 from rustray._maps.job.freed_values import FreedPiece, freed, next_portion
@@ -214,6 +215,8 @@ class ElementCounter:
         self._reported_retries = 0
         self._started = time.monotonic()
         self._last_piece = self._started
+        self._reported_at = self._started
+        self._reported_starts = 0
         self._pace = PaceClock(self._started)
 
     def add_inputs(self, chunk: Chunk) -> None:
@@ -255,13 +258,29 @@ class ElementCounter:
         self._reported = count
         new_retries = retries - self._reported_retries
         self._reported_retries = retries
+        waits, waited = self._take_waits(count, now).take()
         return OwnerMetrics(
             self._name,
             waiting=progress["waiting"],
             running=dict(running),
+            waits=waits,
+            waited=waited,
             failed=count.failed - before.failed,
             cancelled=progress["cancelled"],
             finished=count.done - before.done,
             retried=new_retries,
             map=progress,
         )
+
+    def _take_waits(self, count: Count, now: float) -> Histogram:
+        """Return the waiting times of the elements that have started since the last call.
+
+        Workers do not report each start, so the middle of that period stands for all of them.
+        """
+        starts = count.done - self._reused + count.failed + count.running
+        waits = Histogram()
+        if starts > self._reported_starts:
+            waits.add((self._reported_at + now) / 2 - self._started, times=starts - self._reported_starts)
+            self._reported_starts = starts
+        self._reported_at = now
+        return waits

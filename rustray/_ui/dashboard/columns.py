@@ -13,6 +13,7 @@ panel uses all sources except these:
 "spans"    {"hour" or "day": the entries that replace those of the table}. "default_span" has the "name" to show first.
 
 A panel without a plot shows "rows" and "parts" as a list: see `ListRow`. `nodes.js` shows nodes and events.
+"cells" is a plain table of texts, whose columns have their headings as names.
 A click on a row with a "target" shows its details.
 """
 

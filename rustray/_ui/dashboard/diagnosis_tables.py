@@ -73,9 +73,9 @@ def _error_row(group: ErrorGroup) -> ListRow:
 
 
 def workers_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "workers" and "peaks"."""
+    """Return the table of the panel from "workers" and "function_totals"."""
     workers = answers["workers"]
-    functions = [row for row in answers["peaks"] if not is_internal_code(row["name"])]
+    functions = [row for row in answers["function_totals"] if not is_internal_code(row["name"])]
     has_nodes = len({worker["node"] for worker in workers}) > 1
     shown = nlargest(ROWS, workers, key=_size_rank)
     peaks = [

@@ -145,3 +145,18 @@ class List {
     arrange(this.element, [...this.rows.values()].map((row) => row.element));
   }
 }
+
+// Shows the source "cells" in `element`.
+class TextTable {
+  constructor(element) {
+    this.headings = make("tr");
+    this.body = make("tbody");
+    element.append(make("table", {}, make("thead", {}, this.headings), this.body));
+    element.classList.add("rustray-table");
+  }
+
+  update(cells) {
+    showRows(this.headings, Object.keys(cells), (heading) => make("th", {}, heading));
+    showRows(this.body, rowsOf(cells), (row) => make("tr", {}, ...Object.values(row).map((text) => make("td", {}, text))));
+  }
+}

@@ -57,7 +57,7 @@ from rustray._ui.dashboard.readers import (
     TaskTimeline,
 )
 from rustray._ui.dashboard.resource_tables import resources_table, summary_table
-from rustray._ui.dashboard.task_tables import progress_table, queues_table, tasks_table
+from rustray._ui.dashboard.task_tables import functions_table, progress_table, queues_table, tasks_table
 
 QUERIES: dict[str, Callable[..., Query[object]]] = {
     "metrics": ClusterSamples,
@@ -74,7 +74,7 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
     "runs": ListRuns,
     "errors": ListErrors,
     "workers": ListWorkerLoads,
-    "peaks": lambda: ListFunctionMetrics(histograms=False),
+    "function_totals": lambda: ListFunctionMetrics(histograms=False),
 }
 """The queries by the names under which panels find their answers."""
 
@@ -82,7 +82,7 @@ EMPTY_ON_ENGINES = ("actors",)
 """Ray and Dask cannot answer these queries, and the panels work without them."""
 
 INTERVALS_S = {"history": 5.0, "node_metrics": 2.0, "objects": 2.0, "actors": 2.0} | dict.fromkeys(
-    ("network", "jobs", "errors", "workers", "peaks"), 1.0
+    ("network", "jobs", "errors", "workers", "function_totals"), 1.0
 )
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
 
@@ -203,11 +203,23 @@ PANELS = {
             tabs=(OVERVIEW, "tasks"),
         ),
         Panel("progress", "Progress", ("function_metrics",), progress_table, tabs=("tasks",)),
+        Panel(
+            "functions",
+            "Functions",
+            ("function_totals",),
+            functions_table,
+            tabs=("tasks",),
+            hint="All tasks and iterations so far. A task waits until it has its arguments and a worker.",
+        ),
         Panel("errors", "Errors", ("errors", "runs"), errors_table, tabs=("errors",)),
         Panel("nodes", "Nodes", ("report", "node_metrics"), nodes_table, tabs=("nodes",)),
         Panel("events", "Events", ("report",), events_table, tabs=("nodes",), is_on_engines=False),
         Panel(
-            "workers", "Workers", ("report", "workers", "peaks", "actors"), workers_table, is_on_engines=False
+            "workers",
+            "Workers",
+            ("report", "workers", "function_totals", "actors"),
+            workers_table,
+            is_on_engines=False,
         ),
         Panel("gpus", "GPUs", ("report",), gpus_table),
         Panel(

@@ -116,7 +116,11 @@ class Panel {
   setPaused(isPaused) {
     this.isPaused = isPaused;
     this.pause.textContent = isPaused ? "Resume" : "Pause";
-    if (isPaused) return;
+    if (!isPaused) this.showWholeStream();
+  }
+
+  // The table chooses the span, so that it fits the length of the tasks.
+  showWholeStream() {
     this.isResetting = true;
     this.stream.x_range.setv({ start: -this.stream.tags[0].span, end: 0 });
     this.isResetting = false;
@@ -174,10 +178,14 @@ class Panel {
     for (const [name, properties] of Object.entries(set ?? {})) {
       for (const model of this.named(name)) model.setv(properties);
     }
-    if (this.stream) this.fitLanes();
+    if (this.stream) {
+      this.showWholeStream();
+      this.fitLanes();
+    }
     if (this.plots.length) this.setColumns(columns);
     else if (table.nodes) (this.list ??= new NodeTable(this)).update(table);
     else if (table.events) showRows(this.body, rowsOf(table.events), eventRow);
+    else if (table.cells) (this.list ??= new TextTable(this.body)).update(table.cells);
     else if (table.rows) (this.list ??= new List(this.body, (target) => this.showDetails(target))).update(table);
   }
 

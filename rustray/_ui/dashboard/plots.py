@@ -305,7 +305,7 @@ def tasks_plot(sources: Sources) -> LayoutDOM:
     show_axes(plot)
     plot.ygrid.visible = False
     plot.xaxis.ticker = BasicTicker(desired_num_ticks=5)
-    plot.xaxis.formatter = PrintfTickFormatter(format="%f s")
+    plot.xaxis.formatter = PrintfTickFormatter(format="%f s", name="gantt_labels")
     bars = plot.hbar(
         "lane",
         height=0.76,

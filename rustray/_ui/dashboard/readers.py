@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from statistics import median_low
 from typing import Generic, TypedDict, TypeVar
 
 from rustray._base.metrics.errors import ErrorGroup
@@ -33,6 +33,7 @@ from rustray._base.text import pace_left
 from rustray._base.text.colours import Colours
 from rustray._base.text.health import ClusterHealth
 from rustray._base.text.names import Names
+from rustray._ui.dashboard.throughput import Throughput
 
 A_contra = TypeVar("A_contra", contravariant=True)
 
@@ -58,7 +59,7 @@ class Answers(TypedDict, total=False):
     jobs: list[JobRow]
     errors: list[ErrorGroup]
     workers: list[WorkerLoad]
-    peaks: list[FunctionRow]
+    function_totals: list[FunctionRow]
 
 
 class AnswerReader(Generic[A_contra]):
@@ -89,12 +90,8 @@ class Latest(AnswerReader[object]):
 LATE_S = 5.0
 """Seconds by which a node's samples may be late. Older samples are not requested again, so that a silent node does not
 make every answer longer."""
-SMOOTH_S = 10.0
-
-
-def _weight_within(seconds: float) -> float:
-    """Return the weight of the last `seconds` in a smoothed rate, from 0 to 1."""
-    return (1 - math.cos(math.pi * min(1.0, seconds / SMOOTH_S))) / 2
+PACE_HISTORY_S = 300.0
+"""The first query asks for the samples of this time, because the rate of slow tasks needs several of them."""
 
 
 class SampleHistory(AnswerReader[Sequence[Sample]]):
@@ -121,26 +118,18 @@ class SampleHistory(AnswerReader[Sequence[Sample]]):
 
 
 class SmoothedHistory(SampleHistory):
+    """Samples whose rates of tasks are averages."""
+
     def __init__(self, span: float) -> None:
         super().__init__(span)
-        self._measured: deque[Sample] = deque()
+        self._throughput = Throughput()
+
+    def arguments(self, now: float) -> tuple[float]:
+        return (max(self._throughput.time, now - PACE_HISTORY_S),)
 
     def _shown(self, sample: Sample) -> Sample:
-        """Average the rates of tasks with weights that rise and fall again, so that single tasks cause no steps."""
-        measured = self._measured
-        now = sample["time"]
-        measured.append(sample)
-        while len(measured) > 2 and measured[1]["time"] <= now - SMOOTH_S:
-            measured.popleft()
-        # The rate of a sample is the mean since the sample before it.
-        shares = [_weight_within(now - measurement["time"]) for measurement in measured]
-        weights = [shares[at - 1] - shares[at] if at else 0.0 for at in range(len(shares))]
         smoothed = sample.copy()
-        for name in ("tasks_per_s", "failed_per_s") if shares[0] else ():
-            smoothed[name] = (
-                sum(measurement[name] * weight for measurement, weight in zip(measured, weights, strict=True))
-                / shares[0]
-            )
+        smoothed["tasks_per_s"], smoothed["failed_per_s"] = self._throughput.add(sample)
         return smoothed
 
 
@@ -174,7 +163,10 @@ class NodeHistory(AnswerReader[Mapping[str, Sequence[Sample]]]):
 # second.
 
 STREAM_S = 60.0
-"""The length of the stream."""
+"""The length of the stream for quick tasks."""
+SPANS_S = (STREAM_S, 300.0, 900.0, 3600.0, 4 * 3600.0, 24 * 3600.0)
+"""The possible lengths of the stream."""
+TASKS_PER_SPAN = 3
 STANDSTILL_S = 10.0
 """The stream stops this long after the last task. So it still shows how a run has ended."""
 RESOLUTION_S = 0.08
@@ -185,6 +177,11 @@ FIRST_EVENTS = 3000
 
 Worker = tuple[str, int]
 """(node, process id)"""
+
+
+def _span_for(task_s: float) -> float:
+    """Return the shortest length of the stream that has room for several tasks with this run time."""
+    return next((span for span in SPANS_S if span >= TASKS_PER_SPAN * task_s), SPANS_S[-1])
 
 
 @dataclass
@@ -206,19 +203,23 @@ class TaskBar:
     def is_running(self) -> bool:
         return self.outcome == RUNNING
 
+    @property
+    def task_s(self) -> float:
+        return self.busy / self.tasks
+
     def includes(self, start: float, seconds: float, function: str, outcome: str) -> bool:
         """Return whether this bar can also show another task."""
         return (
             function == self.function
             and outcome == self.outcome
             and seconds < RESOLUTION_S
-            and self.busy / self.tasks < RESOLUTION_S
+            and self.task_s < RESOLUTION_S
             and self.end - RESOLUTION_S <= start <= self.end + RESOLUTION_S
         )
 
 
 class TaskTimeline(AnswerReader[EventPage]):
-    """The bars of the last STREAM_S seconds by worker, from the answers to "task_events".
+    """The bars of the last `span` seconds by worker, from the answers to "task_events".
 
     The bars of running tasks end at the time of the answer. `last_task` is the end of the latest bar.
     """
@@ -226,6 +227,8 @@ class TaskTimeline(AnswerReader[EventPage]):
     def __init__(self) -> None:
         self.cursor = -FIRST_EVENTS
         self.last_task = 0.0
+        self.span = STREAM_S
+        self._start = 0.0
         self.workers: dict[Worker, deque[TaskBar]] = {}
         self.running: dict[Worker, list[TaskBar]] = {}
 
@@ -250,8 +253,22 @@ class TaskTimeline(AnswerReader[EventPage]):
                     task=task,
                 )
                 self.running.setdefault((node, pid), []).append(bar)
-        self.last_task = max((bar.end for bar in self.bars()), default=now)
-        self._remove_older(self.end(now) - STREAM_S)
+        by_worker = [*self.workers.values(), *self.running.values()]
+        self.last_task = max((bar.end for bars in by_worker for bar in bars), default=now)
+        self.span = _span_for(self._usual_task_s())
+        self._start = self.end(now) - self.span
+        self._remove_old(self.end(now))
+
+    def _usual_task_s(self) -> float:
+        """Return the median of the busy workers, so that one long cell does not hide the quick tasks beside it."""
+        seconds = []
+        for worker in {**self.workers, **self.running}:
+            latest = list(self.running.get(worker, ()))
+            if worker in self.workers:
+                latest.append(self.workers[worker][-1])
+            if any(bar.end > self.last_task - STREAM_S for bar in latest):
+                seconds.append(max(bar.task_s for bar in latest))
+        return median_low(seconds) if seconds else 0.0
 
     def end(self, now: float) -> float:
         """Return the time at the right edge of the stream."""
@@ -261,7 +278,8 @@ class TaskTimeline(AnswerReader[EventPage]):
         return self
 
     def of(self, worker: Worker) -> list[TaskBar]:
-        return [*self.workers.get(worker, ()), *self.running.get(worker, ())]
+        finished = (bar for bar in self.workers.get(worker, ()) if bar.end >= self._start)
+        return [*finished, *self.running.get(worker, ())]
 
     def _add_finished(
         self, worker: Worker, start: float, seconds: float, function: str, outcome: str, task: str
@@ -287,9 +305,10 @@ class TaskTimeline(AnswerReader[EventPage]):
                 )
             )
 
-    def _remove_older(self, limit: float) -> None:
+    def _remove_old(self, end: float) -> None:
+        """Keep slow tasks while the span is short for a moment, for example after a quick failure."""
         for worker, bars in list(self.workers.items()):
-            while bars and bars[0].end < limit:
+            while bars and end - bars[0].end > max(self.span, _span_for(bars[0].task_s)):
                 bars.popleft()
             if not bars:
                 del self.workers[worker]
@@ -311,6 +330,8 @@ class TaskTimeline(AnswerReader[EventPage]):
 
 RATE_S = 10.0
 """The rate is an average over this time."""
+SLOW_S = RATE_S / 2
+"""Too few tasks of this length end in RATE_S. Their rate is computed from their mean run time instead."""
 SHOWN_S = 86_400.0
 """How long a function without tasks stays in the list."""
 
@@ -474,8 +495,11 @@ def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRo
     running, waiting = function.remaining(now)
     left = running + waiting
     mean = function.counters["mean_s"]
-    pace = rate or (running / mean if mean else 0.0)
+    expected_rate = running / mean if mean else 0.0
     done, failed, cancelled = map(function.ended, ENDS)
+    if mean and mean > SLOW_S and done + failed:
+        rate = expected_rate
+    pace = rate or expected_rate
     row = ProgressRow(
         name,
         done,

@@ -186,13 +186,15 @@ async function draw(model, el) {
 
   // The kernel sends data only while it receives these messages. Some contain a picture, which the notebook file keeps.
   let lastPicture = 0;
-  const reportVisible = () => {
+  const reportVisible = async () => {
     if (!visible) return;
     const showsKernelData = hasKernel && !server.live && !model.get("ended");
-    const picture = showsKernelData && Date.now() - lastPicture >= PICTURE_MS ? panels.picture() : "";
-    if (picture) lastPicture = Date.now();
+    const needsPicture = showsKernelData && Date.now() - lastPicture >= PICTURE_MS;
+    if (needsPicture) lastPicture = Date.now();
+    const time = dataTime;
+    const picture = needsPicture ? await panels.picture() : "";
     try {
-      model.send({ picture, time: dataTime });
+      model.send({ picture, time });
       hasKernel = true;
     } catch {
       hasKernel = false; // the kernel stopped or was restarted

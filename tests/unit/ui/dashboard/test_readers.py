@@ -94,6 +94,32 @@ def test_task_stream_is_bounded_in_time_and_number() -> None:
     assert len(list(stream.bars())) == 1
 
 
+def test_the_stream_has_room_for_several_slow_tasks() -> None:
+    stream = TaskTimeline()
+    for now in range(1, 1000):
+        start = now // 96 * 96.0
+        finished = [event(start - 96, 96.0)] if now == start else []
+        stream.add(answer(*finished, running=[(start, "node", 1, "f", "id")]), now)
+        assert now <= 20 or stream.span == 300
+    assert len(list(stream.bars())) == 4
+
+
+def test_a_long_cell_does_not_hide_the_quick_tasks_beside_it() -> None:
+    stream = TaskTimeline()
+    cell = [(0.0, "node", 2, "train", "id")]
+    stream.add(answer(event(999.0, 0.5), running=cell), 1000.0)
+    assert stream.span == STREAM_S
+    stream.add(answer(running=cell), 1100.0)
+    assert stream.span == 3600
+
+
+def test_a_quick_failure_does_not_delete_the_slow_tasks_before_it() -> None:
+    stream = TaskTimeline()
+    stream.add(answer(event(0.0, 96.0), event(96.0, 96.0), event(192.0, 0.1, outcome="failed")), 193.0)
+    stream.add(answer(running=[(192.1, "node", 1, "f", "id")]), 220.0)
+    assert len(list(stream.bars())) == 4
+
+
 def test_internal_tasks_are_not_shown() -> None:
     stream, progress = TaskTimeline(), Progress()
     stream.add(answer(event(10.0, 1.0, "CellServer.news")), 12.0)
@@ -122,6 +148,13 @@ def test_progress_has_rate_and_remaining_time() -> None:
         progress.add([function("f", finished=10 * at, running=2, waiting=98 - 10 * at)], 10.0 + at)
     found = row(progress, 14.0)
     assert (found.done, found.total, found.rate, found.remaining_s) == (40, 100, 10.0, 6.0)
+
+
+def test_the_rate_of_a_slow_function_is_steady() -> None:
+    progress = Progress()
+    for now in range(100, 400):
+        progress.add([function("f", finished=now // 96 * 4, running=4, mean_s=96.0, last=now)], now)
+        assert row(progress, now).rate * 60 == pytest.approx(2.5)
 
 
 def test_tasks_are_counted_once_if_worker_and_owner_report_at_different_times() -> None:
@@ -269,6 +302,14 @@ def test_tasks_do_not_count_the_elements_of_an_earlier_map() -> None:
     functions.ran([ran], NOW + 1)
     functions.owned("node", [OwnerMetrics("fit", waits={0: 2})], NOW + 1)
     assert totals(functions) == [(2, False)]
+
+
+def test_the_waiting_times_of_a_map_do_not_change_the_count_of_tasks() -> None:
+    functions = functions_after_a_map()
+    (progress,) = functions.rows()[0]["maps"]
+    functions.owned("node", [OwnerMetrics("fit", waits={20: 3}, waited=3.0, map=progress)], NOW)
+    (metrics,) = functions.rows()
+    assert (metrics["wait_mean_s"], metrics["ahead"]) == (1.0, 0)
 
 
 def test_a_new_leader_does_not_list_a_map_as_tasks() -> None:
