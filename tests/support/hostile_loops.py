@@ -1,17 +1,23 @@
 """Random loops with aliases, views, cycles, loop-carried values and changed inputs. They are equal or refused.
 
-`python -m tests.support.hostile_loops FIRST LAST [--tables | --libraries]` tries these seeds, and prints the share that
-runs. Every third seed is a loop of `changing_values`. With `--libraries` all are, and they need PyTorch and xarray.
+`python -m tests.support.hostile_loops FIRST LAST [--tables | --libraries | --functions]` tries these seeds, and prints
+the share that runs. Every third seed is a loop of `changing_values`.
+With `--libraries` all are, and they need PyTorch and xarray. `--functions` puts each loop into a function.
 """
 
 from __future__ import annotations
 
+import ast
 import collections
+import contextlib
+import io
 import random
 import sys
 import tempfile
+import textwrap
 
 from rustray._base.errors import OptionError
+from rustray._base.text.hidden_names import with_user_names
 from rustray._loops.kernel.replay import IN_TRY
 from rustray._loops.worker.guards import EARLIER_ITERATION
 from tests.support import changing_values
@@ -352,7 +358,7 @@ def _variables(cell: str, seed: int, *, with_tables: bool, is_plain: bool) -> di
 def _is_documented(error: Exception) -> bool:
     """Return whether an error explains a variable of an earlier iteration, or a `try` around an ordered line."""
     if isinstance(error, NameError):
-        return EARLIER_ITERATION.format(error.name) in str(error)
+        return with_user_names(EARLIER_ITERATION.format(error.name)) in str(error)
     notes = " ".join(getattr(error, "__notes__", []))
     return isinstance(error, ZeroDivisionError) and IN_TRY in notes
 
@@ -377,7 +383,74 @@ def outcome(seed: int, *, with_tables: bool, with_libraries: bool = False) -> st
     return "equal"
 
 
+_OF_NOTEBOOK = """
+import copy
+x, i, y, u, r, item = 9.0, 1, 0.5, np.ones(3), [2.0], {"v": [0.5]}
+"""
+"""The loops use these names too, and the helpers read `x`."""
+
+
+def function_and_cell(seed: int, notebook: LocalNotebook) -> tuple[str, str]:
+    """Return a function with a random loop, and a cell that calls it once or twice.
+
+    Each variable is global, a parameter for the notebook's object or for a copy, or created in the function.
+    """
+    choice = random.Random(f"function {seed}")
+    loop = hostile_loop(seed, with_tables=False)
+    names = [node for node in ast.walk(ast.parse(loop)) if isinstance(node, ast.Name)]
+    assigned = {name.id for name in names if not isinstance(name.ctx, ast.Load)}
+    data = {name for name, text in described(notebook.space).items() if text is not None}
+    variables = sorted({name.id for name in names} & data - {"x", "i", "y", "u", "r", "item"})
+    arguments: dict[str, str] = {}
+    above = []
+    for name in variables:
+        place = choice.choice(
+            ["same", "copy", "created", "created", "same" if name in assigned else "global"]
+        )
+        if place == "created":
+            arguments[f"first_{name}"] = name
+            above.append(f"{name} = copy.deepcopy(first_{name})")
+        elif place != "global":
+            arguments[name] = name if place == "same" else f"copy.deepcopy({name})"
+    if "scaled" in loop and choice.random() < 0.5:
+        above.append('def scaled(): return solve(params["a"])')
+    returned = variables + choice.sample(["x", "i", "y"], choice.randint(0, 2))
+    body = "\n".join([*above, loop, f"return [{', '.join(returned)}]"])
+    call = f"run({', '.join(arguments.values())})"
+    cell = choice.choice([f"first = {call}", f"first = {call}\nsecond = {call}"])
+    return f"def run({', '.join(arguments)}):\n{textwrap.indent(body, '    ')}", cell
+
+
+def outcome_in_function(seed: int) -> str:
+    """Like `outcome`. The result is "in the notebook" if the values are equal, but no loop has run in parallel."""
+    notebook = LocalNotebook(_SETUP + _OF_NOTEBOOK)
+    function, cell = function_and_cell(seed, notebook)
+    notebook.define(function)
+    try:
+        notebook.run_plain(cell)
+    except Exception:  # plain Python fails too, so there is nothing to compare
+        return "invalid"
+    expected = described(notebook.space)
+    notebook = LocalNotebook(_SETUP + _OF_NOTEBOOK)
+    notebook.define(function)
+    try:
+        with contextlib.redirect_stderr(io.StringIO()):
+            notebook.run_loop(cell)
+    except OptionError:
+        return "refused"
+    except Exception as error:
+        if _is_documented(error):
+            return "raises"
+        error.add_note(f"Seed {seed}:\n{function}\n{cell}")
+        raise
+    assert described(notebook.space) == expected, f"Seed {seed}:\n{function}\n{cell}"
+    return "equal" if notebook.calls else "in the notebook"
+
+
 if __name__ == "__main__":
     seeds = range(int(sys.argv[1]), int(sys.argv[2]))
     options = {"with_tables": "--tables" in sys.argv, "with_libraries": "--libraries" in sys.argv}
-    print(collections.Counter(outcome(seed, **options) for seed in seeds))
+    if "--functions" in sys.argv:
+        print(collections.Counter(map(outcome_in_function, seeds)))
+    else:
+        print(collections.Counter(outcome(seed, **options) for seed in seeds))

@@ -15,6 +15,7 @@ from typing import Any
 from rustray._base.errors.short_values import named
 from rustray._base.errors.sources import as_imported
 from rustray._base.errors.task_error import Section, SourceLine, is_own_file, is_rustray_file
+from rustray._base.text.hidden_names import with_user_variables
 
 # Of a longer stack, only these frames are shown.
 FIRST_FRAMES = 20
@@ -55,6 +56,8 @@ def failed_frames(error: BaseException) -> list[FailedFrame]:
     for frame, line in shown:
         outer = values if frame.f_globals is space else frame.f_globals
         inner = outer if frame.f_locals is frame.f_globals else dict(frame.f_locals)
+        if inner is values:
+            inner = with_user_variables(inner)
         frames.append(FailedFrame(frame.f_code, line or 0, frame.f_lasti, outer, inner))
     return frames
 

@@ -1,4 +1,4 @@
-"""The global variables of a comprehension that runs as a loop. Each contains the name that messages show for it."""
+"""The global variables of a loop in a comprehension or a function. Each contains the name that messages show."""
 
 from __future__ import annotations
 
@@ -6,6 +6,21 @@ import re
 
 UNNAMED = "the comprehension"
 _HIDDEN = re.compile(r"\b__cell_(input|list|set|dict)_(\w*)__\b")
+LOCAL_PREFIX = "local__"
+"""A name that begins with "__" would belong to the runtime, and no guard would watch it."""
+_LOCAL = re.compile(rf"\b{LOCAL_PREFIX}(?=\w)")
+
+
+def local_name(variable: str) -> str:
+    return LOCAL_PREFIX + variable
+
+
+def with_user_variables(space: dict[str, object]) -> dict[str, object]:
+    """Return the variables as the lines of a function see them."""
+    names = [name for name in space if type(name) is str and name.startswith(LOCAL_PREFIX)]
+    if not names:
+        return space
+    return space | {name.removeprefix(LOCAL_PREFIX): space[name] for name in names}
 
 
 def input_name(variable: str) -> str:
@@ -22,4 +37,4 @@ def is_hidden(name: str) -> bool:
 
 
 def with_user_names(text: str) -> str:
-    return _HIDDEN.sub(lambda hidden: hidden[2] or UNNAMED, text)
+    return _LOCAL.sub("", _HIDDEN.sub(lambda hidden: hidden[2] or UNNAMED, text))

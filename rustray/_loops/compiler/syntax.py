@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from rustray._base.errors import OptionError
+from rustray._base.text.hidden_names import LOCAL_PREFIX
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import magic_statements
 from rustray._loops.compiler import guesses
@@ -85,7 +86,7 @@ def called_name(node: ast.AST) -> str:
     """Return "fit" for `fit(x)` and for `model.fit(x)`, and "" for anything but such a call."""
     match node:
         case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)):
-            return name
+            return name.removeprefix(LOCAL_PREFIX)
     return ""
 
 

@@ -8,8 +8,7 @@ import dataclasses
 import functools
 import inspect
 import time
-import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
@@ -26,10 +25,12 @@ from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.options import RemoteOptions
 from rustray._cells.worker_cell import compiled
 from rustray._integrations.ipykernel import kernel_shell
+from rustray._loops.kernel.call_card import CellCards
+from rustray._loops.kernel.calls import run_cell
 from rustray._loops.kernel.early_writes import EarlyWrites
 from rustray._loops.kernel.ending import ending_cell, raise_refusal, write_last_values
 from rustray._loops.kernel.handles import advising_on_handles
-from rustray._loops.kernel.loop_cell import CellElements, LoopCell
+from rustray._loops.kernel.loop_cell import Call, CellElements, LoopCell
 from rustray._loops.kernel.output import output_in_order
 from rustray._loops.kernel.replay import Replay
 from rustray._loops.kernel.seeds import NotebookSeeds, kernel_history
@@ -66,19 +67,28 @@ async def run_loop_cell(
     repeated: RepeatedElement | None,
 ) -> object:
     """Run a cell with `--map`. For `repeat` and `repeated`, see `RunSpec`."""
-    seeds = NotebookSeeds(kernel_history, cell_id(shell) or code.source)
+    all_seeds = [NotebookSeeds(kernel_history, cell_id(shell) or code.source)]
+    resumes = bool(options.map_options.get("resume"))
+    cards = CellCards()
 
     def run_iterations(elements: CellElements) -> LastPrivate | None:
+        call = elements.call or Call("", 0, name, options, repeat, repeated)
         note_settings(shell, elements.code)
         note_mlflow_run(elements.code, shell.user_ns)
-        note_pyro_parameters(elements.code, shell.user_ns, name)
-        if repeated is not None:
-            _repeat_iteration(shell, session, name, elements, options, repeat=repeat, repeated=repeated)
+        note_pyro_parameters(elements.code, shell.user_ns, call.run)
+        start = functools.partial(_new_run, shell, session, call, source=code.source, cards=cards)
+        if call.repeated is not None:
+            _repeat_iteration(start, elements)
             return None
+        seeds = all_seeds[-1]
         if "seed" not in options.given:
             elements = elements._replace(seeds=seeds)
         with advising_on_handles(), seeds.advancing():
-            results = run_map(shell, session, name, elements, options, repeat=repeat)
+            results = run_map(shell, start, call.run, elements, call.options)
+        if call.function:
+            all_seeds.append(seeds.for_next_loop())
+            if resumes:
+                all_seeds[-1].watch_cell()
         return None if options.background else results._state.take_lastprivate()
 
     loop = LoopCell(
@@ -94,12 +104,13 @@ async def run_loop_cell(
     if repeated is not None:
         loop.repeat(repeated)
         return None
-    if options.map_options.get("resume"):
-        seeds.watch_cell()
+    if resumes:
+        all_seeds[0].watch_cell()
     try:
-        return await loop.run()
+        return await run_cell(loop)
     finally:
-        seeds.end_cell()
+        for seeds in reversed(all_seeds):
+            seeds.end_cell()
 
 
 def _results(state: MapState, column: int, options: RemoteOptions) -> MapResults[Any]:
@@ -129,7 +140,7 @@ def _outputs(cell: Cell) -> tuple[str, ...]:
 
 @contextlib.contextmanager
 def _starting(
-    shell: InteractiveShell, session: Session, layout: Layout, *, is_blocking: bool
+    shell: InteractiveShell, session: Session, layout: Layout, *, is_blocking: bool, cards: CellCards
 ) -> Iterator[MapCard | None]:
     """Forget the earlier run of this name. In a kernel, yield a card that shows the upload of the variables."""
     named_cells(shell.user_ns).pop(layout.name, None)
@@ -140,21 +151,26 @@ def _starting(
     if kernel_shell() is None:
         yield None
         return
-    card = MapCard(MapState(layout, time.time(), keeps_stored=not is_blocking), uuid.uuid4().hex)
+    card = cards.new(MapState(layout, time.time(), keeps_stored=not is_blocking))
     with showing_upload(session, card):
         yield card
 
 
 def _work(
-    shell: InteractiveShell, cell: Cell, options: RemoteOptions, kind: Build, map_options: MapOptions
+    shell: InteractiveShell, cell: Cell, call: Call, kind: Build, map_options: MapOptions, source: str
 ) -> Work:
     """Describe the loop under the names by which the cache and resume find it. Its number changes with each run."""
+    options = call.options
     if options.name is not None:
-        return cell.work(cell.name, kind, map_options, is_named=True)
-    id = cell_id(shell)
-    source_name = "" if id else _source_name(cell.input.source)
-    work = cell.work(cell.name if options.wanted else id or source_name, kind, map_options)
-    subject = dataclasses.replace(work.subject, cell_id=id, source_name=source_name)
+        work = cell.work(options.name, kind, map_options, is_named=True)
+        subject = work.subject
+    else:
+        id = cell_id(shell)
+        source_name = "" if id else _source_name(source)
+        work = cell.work(cell.name if options.wanted else id or source_name, kind, map_options)
+        subject = dataclasses.replace(work.subject, cell_id=id, source_name=source_name)
+    if call.function:  # the cache compares no names
+        subject = dataclasses.replace(subject, call=call.key, values={**subject.values, "the call": call.key})
     return dataclasses.replace(work, subject=subject)
 
 
@@ -174,14 +190,14 @@ def _may_differ(variable: str, options: MapOptions) -> bool:
 def _new_run(
     shell: InteractiveShell,
     session: Session,
-    name: str,
+    call: Call,
     elements: CellElements,
-    options: RemoteOptions,
     *,
-    repeat: Repeat,
-    repeated: RepeatedElement | None,
+    source: str,
+    cards: CellCards,
 ) -> MapRun:
-    """Check the options, get the inputs, and take the snapshot."""
+    """Check the options, get the inputs, and take the snapshot. `source` is that of the cell with the magic."""
+    name, options, repeated = call.run, call.options, call.repeated
     cell = Cell(elements.code, name, elements.input, elements.line, elements.description)
     given = {**options.map_options, "block": cell.input.is_blocking}
     if "depends_on" in given:
@@ -212,7 +228,7 @@ def _new_run(
     if map_options.block and not is_async and "num_cpus" not in options.task_options:
         task_options = with_cpu_share(session, task_options, inputs.expected)
     cell_class = AsyncMappedCell if is_async else MappedCell
-    work = _work(shell, cell, options, cell_class, map_options)
+    work = _work(shell, cell, call, cell_class, map_options, source)
     identity = elements.replay.identity = work.subject.identity
     if map_options.resume:
         sources = replay.inputs.sources if replay.inputs else ()
@@ -231,6 +247,7 @@ def _new_run(
         collected=elements.body.collected,
         loop=cell.loop,
         created=elements.created,
+        function=call.function,
     )
     return new_run(
         session,
@@ -240,10 +257,10 @@ def _new_run(
         options=task_options,
         map_options=map_options,
         is_async=is_async,
-        repeat=repeat,
+        repeat=call.repeat,
         repeated=repeated,
         has_inner_loop=any(isinstance(node, ast.For) for node in ast.walk(elements.code.tree)),
-        starting=functools.partial(_starting, shell, session, is_blocking=map_options.block),
+        starting=functools.partial(_starting, shell, session, is_blocking=map_options.block, cards=cards),
     )
 
 
@@ -272,19 +289,10 @@ def _showing_output(state: MapState, replay: Replay, body: Body) -> Iterator[Non
             replay.show_output = None
 
 
-def _repeat_iteration(
-    shell: InteractiveShell,
-    session: Session,
-    name: str,
-    elements: CellElements,
-    options: RemoteOptions,
-    *,
-    repeat: Repeat,
-    repeated: RepeatedElement,
-) -> None:
+def _repeat_iteration(start: Callable[[CellElements], MapRun], elements: CellElements) -> None:
     """Run an iteration for a debugger. Its writes are not replayed."""
     with advising_on_handles():
-        run = _new_run(shell, session, name, elements, options, repeat=repeat, repeated=repeated)
+        run = start(elements)
     elements.input.variables.clear()  # the traceback keeps this frame
     run.run()
     raise_refusal(run.state)
@@ -293,19 +301,17 @@ def _repeat_iteration(
 
 def run_map(
     shell: InteractiveShell,
-    session: Session,
+    start: Callable[[CellElements], MapRun],
     name: str,
     elements: CellElements,
     options: RemoteOptions,
-    *,
-    repeat: Repeat,
 ) -> MapResults[Any]:
     """Run the map, replay its writes, assign the variables of `-o`, and return the values of the elements."""
     wanted = options.wanted
     block = not options.background
     replays = waiting_table(shell.user_ns).replays
     try:
-        run = _new_run(shell, session, name, elements, options, repeat=repeat, repeated=None)
+        run = start(elements)
     except DuplicateRunError as error:
         replays.note_repeated(error.own_run)
         raise

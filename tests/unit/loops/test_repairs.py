@@ -178,7 +178,7 @@ def test_apply_becomes_a_comprehension(call: str) -> None:
     assert_from_workers(f"out = list({comprehension}.items())", setup=TABLE, plain=plain)
 
 
-def test_the_loop_of_a_function_moves_into_the_cell() -> None:
+def test_the_loop_of_a_function_without_source_moves_into_the_cell() -> None:
     loop = "for x in range(3): out.append(work(x))"
     setup = f"out = []\ndef sweep():\n    {loop}"
     assert re.search(r"move that loop into the cell.*rustray\.map", refusal_of("sweep()", setup))

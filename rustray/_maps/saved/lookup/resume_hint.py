@@ -60,6 +60,8 @@ def resume_hint(
         advice.append(
             f"--resume must compute {unsaved:,} of the {counted(state.done, 'finished iteration')} again."
         )
+    if state.layout.function:
+        return ResumeHint([*advice, f"`{state.layout.function}` has not returned."])
     if state.layout.is_comprehension:
         return ResumeHint([*advice, "The comprehension has no value, so its line has assigned nothing."])
     if state.layout.collected:

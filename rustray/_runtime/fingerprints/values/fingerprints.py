@@ -80,6 +80,8 @@ class Subject:
         The user's options of these names.
     is_loop
         Whether it is a plain loop, whose inputs get quicker keys. The keys of maps must stay as they are.
+    call
+        For a loop in a function, which of its cell's calls it is. Each call has its own runs.
     """
 
     name: str
@@ -94,11 +96,13 @@ class Subject:
     ignore: Ignore = NOTHING
     unread: Unread | None = None
     is_loop: bool = False
+    call: str = ""
 
     @property
     def identity(self) -> str:
         """The name in the search for earlier runs."""
-        return self.cell_id or self.source_name or self.name
+        cell = self.cell_id or self.source_name or self.name
+        return f"{cell}, {self.call}" if self.call else cell
 
 
 class Key(Struct, frozen=True, gc=False):
