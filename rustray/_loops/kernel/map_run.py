@@ -27,6 +27,7 @@ from rustray._cells.worker_cell import compiled
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.kernel.call_card import CellCards
 from rustray._loops.kernel.calls import run_cell
+from rustray._loops.kernel.earlier_calls import EarlierCalls
 from rustray._loops.kernel.early_writes import EarlyWrites
 from rustray._loops.kernel.ending import ending_cell, raise_refusal, write_last_values
 from rustray._loops.kernel.handles import advising_on_handles
@@ -68,8 +69,11 @@ async def run_loop_cell(
 ) -> object:
     """Run a cell with `--map`. For `repeat` and `repeated`, see `RunSpec`."""
     all_seeds = [NotebookSeeds(kernel_history, cell_id(shell) or code.source)]
-    resumes = bool(options.map_options.get("resume"))
+    resume = options.map_options.get("resume", False)
     cards = CellCards()
+    earlier = EarlierCalls(
+        session, shell.user_ns, options.name or cell_id(shell) or _source_name(code.source)
+    )
 
     def run_iterations(elements: CellElements) -> LastPrivate | None:
         call = elements.call or Call("", 0, name, options, repeat, repeated)
@@ -83,11 +87,13 @@ async def run_loop_cell(
         seeds = all_seeds[-1]
         if "seed" not in options.given:
             elements = elements._replace(seeds=seeds)
-        with advising_on_handles(), seeds.advancing():
+        recording = earlier.recording(call, elements.replay) if call.function else contextlib.nullcontext()
+        with advising_on_handles(), seeds.advancing(), recording:
             results = run_map(shell, start, call.run, elements, call.options)
         if call.function:
+            earlier.run_ids.append(results._state.run_id)
             all_seeds.append(seeds.for_next_loop())
-            if resumes:
+            if resume:
                 all_seeds[-1].watch_cell()
         return None if options.background else results._state.take_lastprivate()
 
@@ -104,13 +110,16 @@ async def run_loop_cell(
     if repeated is not None:
         loop.repeat(repeated)
         return None
-    if resumes:
+    earlier.begin(resume)
+    if resume:
         all_seeds[0].watch_cell()
     try:
-        return await run_cell(loop)
+        value = await run_cell(loop)
     finally:
         for seeds in reversed(all_seeds):
             seeds.end_cell()
+    earlier.note_success()
+    return value
 
 
 def _results(state: MapState, column: int, options: RemoteOptions) -> MapResults[Any]:

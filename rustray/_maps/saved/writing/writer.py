@@ -34,6 +34,7 @@ _LAYOUT_FIELDS = (
     "collected",
     "loop",
     "created",
+    "function",
 )
 
 
