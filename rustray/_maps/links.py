@@ -21,6 +21,7 @@ from rustray._base.model.atoms import ATOMS
 from rustray._integrations import class_name
 from rustray._maps.records import Item, decode, encode
 from rustray._pickling import serialization
+from rustray._pickling.serialization import nans
 from rustray._pickling.serialization.inventory import (
     Inventory,
     Step,
@@ -204,7 +205,7 @@ class Linker:
         linked: list[object] = []
         needed = set(map(id, keys))
 
-        def persistent_id(part: object) -> int | None:
+        def persistent_id(part: object) -> int | str | None:
             key = id(part)
             if (key in old or key in own) and has_identity(part):
                 if key not in numbers:
@@ -213,7 +214,7 @@ class Linker:
                 return numbers[key]
             if type(part) not in ATOMS and isinstance(part, dict | set | frozenset):
                 needed.update(map(id, identity_keys(part)))
-            return None
+            return nans.module_of(part) if type(part) is float and part != part else None
 
         def dumps(body: object, buffer_callback: BufferCallback | None) -> bytes:
             out = BytesIO()

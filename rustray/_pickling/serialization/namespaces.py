@@ -13,7 +13,7 @@ from types import FunctionType
 from typing import Any, TypeVar
 
 from rustray._pickling.serialization.bindings import ABSENT
-from rustray._pickling.serialization.pickler import OnArrival
+from rustray._pickling.serialization.hooks import OnArrival
 
 T = TypeVar("T")
 Namespaces = dict[int, dict[str, object]]

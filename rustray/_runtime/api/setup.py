@@ -18,7 +18,7 @@ from rustray._base.system.modules import is_importing
 from rustray._pickling import serialization
 from rustray._pickling.serialization import setup_values, snapshot
 from rustray._pickling.serialization.global_names import code_names
-from rustray._pickling.serialization.pickler import OnArrival
+from rustray._pickling.serialization.hooks import OnArrival
 from rustray._runtime.client import setup_steps
 from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.client.session import current_or_none

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.notebook.test_resumed_loops import value_of
+from tests.support.loops import run_fresh
 from tests.support.notebook import OPEN, Notebook
 
 SETUP = """
@@ -135,3 +136,34 @@ def test_a_new_kernel_gets_copies_or_its_own_objects(tmp_path: Path) -> None:
             assert value_of(notebook, checks[name])
     finally:
         notebook.close()
+
+
+GAPS = """
+import collections, math
+import numpy as np, pandas as pd
+table = pd.DataFrame({"site": ["a", np.nan, "b", np.nan], "mass": [1, 2, 3, 4]})
+weights = {"a": 1, np.nan: 10, math.nan: 100}
+sites = [np.nan, math.nan, float("nan"), 1.0]
+"""
+
+
+@pytest.mark.parametrize("module", ["", "import tests.support.loops as local"])
+@pytest.mark.parametrize(
+    ("loop", "expected"),
+    [
+        ("for row in table.itertuples(): totals[row.site] += weights.get(row.site, 0)", [1, 20, 0]),
+        ("for _, row in table.iterrows(): totals[row.site] += weights.get(row.site, 0)", [1, 20, 0]),
+        ("for k in range(4): totals[table.site[k]] += weights.get(table.site[k], 0)", [1, 20, 0]),
+        ("for site in sites + sites[:2]: totals[site] += weights.get(site, 0)", [20, 200, 0, 0]),
+        (
+            "for site, w in zip(table.site, [weights] * 4): totals[site] += w.get(site, 0); kept = w",
+            [1, 20, 0],
+        ),
+    ],
+)
+def test_the_gaps_of_a_text_column_are_one_key(
+    notebook: Notebook, module: str, loop: str, expected: list[int]
+) -> None:
+    body = f"{loop}; local" if module else loop  # with a local module, the variables have another pickler
+    cell = f"totals = collections.Counter()\n{body}\nlist(totals.values())"
+    assert run_fresh(notebook, cell, setup=GAPS + module).value == str(expected)

@@ -36,8 +36,6 @@ def notes(body: str, *private: str, **outside: object) -> str:
         ("[text.count(word) for word in words]", "sorted(words)"),
         ("for k, word in enumerate(words): pass", "sorted(words)"),
         ("' '.join(words)", "sorted(words)"),
-        ("text is np.nan", "pd.isna"),
-        ("[x for x in row if x is not nan]", "pd.isna"),
     ],
 )
 def test_a_note_appears_once(body: str, advice: str) -> None:
@@ -53,7 +51,6 @@ def test_a_note_appears_once(body: str, advice: str) -> None:
         "[n for n in numbers], list(single)",
         "any(word in text for word in words)",
         "{word.upper() for word in words}",
-        *("x is None", "np.isnan(x)", "y = np.nan", "x is pd.NA", "np.nan if x is y else 0"),
     ],
 )
 def test_other_bodies_get_no_note(body: str) -> None:

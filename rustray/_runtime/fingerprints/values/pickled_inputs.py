@@ -15,7 +15,7 @@ from io import BytesIO
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from rustray._pickling.serialization.pickler import BufferCallback, Series, SeriesPickler
+from rustray._pickling.serialization.pickler import BufferCallback, PersistentId, Series, SeriesPickler
 from rustray._runtime.fingerprints.values import modules
 from rustray._runtime.fingerprints.values.fingerprints import Key
 from rustray._runtime.fingerprints.values.texts import MAX_PATH, without_tokens
@@ -81,7 +81,11 @@ class InputPickler(Series):
         self.self_contained_classes: set[type] = set()
         self._key: Key | None = None
 
-    def dumps(self, value: object, buffer_callback: BufferCallback | None) -> bytes:
+    def dumps(
+        self, value: object, buffer_callback: BufferCallback | None, persistent_id: PersistentId | None = None
+    ) -> bytes:
+        if persistent_id is not None:  # the first pickle of this value has given its key
+            return super().dumps(value, buffer_callback, persistent_id)
         out = BytesIO()
         pickler = _Pickler(out, 5, buffer_callback=buffer_callback)
         pickler.series = self

@@ -15,9 +15,9 @@ import pytest
 
 from rustray._pickling.serialization import copies, deserialize
 from rustray._pickling.serialization.global_names import imported_modules
+from rustray._pickling.serialization.hooks import OnArrival
 from rustray._pickling.serialization.local import baseline, dependencies, importer, layers
 from rustray._pickling.serialization.modules import Source
-from rustray._pickling.serialization.pickler import OnArrival
 from rustray._pickling.serialization.snapshot import take
 from rustray.errors import SerializationError
 from tests.support import local_modules
