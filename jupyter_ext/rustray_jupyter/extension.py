@@ -30,7 +30,15 @@ from rustray_jupyter.handlers import (
     ScriptHandler,
 )
 from rustray_jupyter.live import Fetch, Live, LiveHandler
-from rustray_jupyter.runs import CardHandler, RunHandler, RunsHandler, SavedRunsHandler
+from rustray_jupyter.runs import (
+    CardHandler,
+    RunDataHandler,
+    RunHandler,
+    RunPageHandler,
+    RunsHandler,
+    SavedRunsHandler,
+    SkipHandler,
+)
 
 NAME = r"(?P<name>[^/]+)"
 RUN = r"(?P<id>[0-9a-f]{32})"
@@ -81,6 +89,9 @@ class RustRayExtension(ExtensionApp):
                 (rf"{api}/{NAME}/runs/{RUN}", RunHandler, clusters),
                 ("/rustray/api/runs", SavedRunsHandler, clusters),
                 (rf"/rustray/api/runs/{RUN}", RunHandler, clusters),
+                (rf"/rustray/api/runs/{RUN}/page", RunDataHandler, clusters),
+                (rf"/rustray/api/runs/{RUN}/skip", SkipHandler, clusters),
+                (rf"/rustray/runs/{RUN}", RunPageHandler),
                 (rf"/rustray/api/cards/{RUN}", CardHandler, clusters),
                 (rf"{api}/{NAME}/live", LiveHandler, {**clusters, "live": self.live}),
                 (rf"{api}/{NAME}/(?P<what>{'|'.join(QUERIES)})", QueryHandler, clusters),

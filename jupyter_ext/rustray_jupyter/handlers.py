@@ -10,7 +10,7 @@ import json
 import re
 import secrets
 import shlex
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from html import escape
 from http import HTTPStatus
@@ -231,21 +231,10 @@ class PageHandler(JupyterHandler):
         if not panels:
             # The error page shows only `reason`.
             raise web.HTTPError(404, reason=f"Unknown panel. Panels: {', '.join(PANELS)}")
-        theme = self.get_argument("theme", "")
         cluster = self.get_argument("cluster", "")
         plots = await asyncio.to_thread(items, tuple(panels), is_overview=is_overview)
-        nonce = secrets.token_urlsafe(16)
-        self.set_header("Cache-Control", "no-store")
-        self.finish(self._page(panels, cluster, theme if theme in THEMES else "light dark", plots, nonce))
-
-    def _page(self, panels: list[str], cluster: str, theme: str, plots: Sequence[object], nonce: str) -> str:
-        from bokeh import __version__ as bokeh_version
-
-        root = url_path_join(self.base_url, "rustray")
         tab = self.get_argument("tab", "")
         config = {
-            "root": root,
-            "xsrf": self.xsrf_token.decode(),
             "cluster": cluster,
             "preferred": preferred_name(),
             "panels": panels,
@@ -253,15 +242,28 @@ class PageHandler(JupyterHandler):
             "tab": tab if tab in TABS else OVERVIEW,
         }
         title = f"{cluster or 'RustRay'} · {self.path_kwargs.get('path', OVERVIEW)}"
-        return Template((HERE / "page.html").read_text()).substitute(
-            title=escape(title),
-            theme=theme,
-            policy=policy(nonce, self.request.host),
-            nonce=nonce,
-            bokeh=escape(f"{root}/static/bokeh.min.js?v={bokeh_version}"),
-            config=json.dumps(config).replace("<", "\\u003c"),
-            script=script_with(HERE / "page.js"),
-        )
+        finish_page(self, title, config, script_with(HERE / "page.js"))
+
+
+def finish_page(handler: JupyterHandler, title: str, config: Mapping[str, object], script: str) -> None:
+    """Send a page with BokehJS and this script, which finds `config` in the page."""
+    from bokeh import __version__ as bokeh_version
+
+    root = url_path_join(handler.base_url, "rustray")
+    theme = handler.get_argument("theme", "")
+    nonce = secrets.token_urlsafe(16)
+    config = {"root": root, "xsrf": handler.xsrf_token.decode(), **config}
+    page = Template((HERE / "page.html").read_text()).substitute(
+        title=escape(title),
+        theme=theme if theme in THEMES else "light dark",
+        policy=policy(nonce, handler.request.host),
+        nonce=nonce,
+        bokeh=escape(f"{root}/static/bokeh.min.js?v={bokeh_version}"),
+        config=json.dumps(config).replace("<", "\\u003c"),
+        script=script,
+    )
+    handler.set_header("Cache-Control", "no-store")
+    handler.finish(page)
 
 
 def policy(nonce: str, host: str) -> str:

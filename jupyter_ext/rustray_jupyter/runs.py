@@ -7,16 +7,20 @@ import json
 from http import HTTPStatus
 
 from jupyter_server.auth.decorator import authorized
+from jupyter_server.base.handlers import JupyterHandler
 from tornado import web
 
-from rustray._base.model.runs import Run, latest_state
-from rustray._base.text import colours
-from rustray._base.wire.messages.queries import ListRuns, StopRun
+from rustray._base.model.runs import ID_DIGITS, Run, RunningInput, latest_state
+from rustray._base.model.structs import MAX_INT
+from rustray._base.text import colours, short_duration
+from rustray._base.wire.messages.queries import ListRuns, SkipElement, StopRun
 from rustray._runtime.console.bars import laid_out
 from rustray._storage.durable.runs import RunStore, read_all
+from rustray._ui.dashboard.run_page import code_html, page_data
 from rustray._ui.dashboard.runs import GONE, RunView, read_run, short_line, state_text, summary
+from rustray.errors import OptionError
 from rustray_jupyter.clusters import ClusterManager
-from rustray_jupyter.handlers import ClusterAPIHandler
+from rustray_jupyter.handlers import HERE, RESOURCE, ClusterAPIHandler, finish_page
 
 WITHOUT_KERNEL = "If the kernel has restarted before this run ended, %rustray attach gets the results."
 MAX_SAVED = 50
@@ -46,20 +50,89 @@ class RunHandler(ClusterAPIHandler):
     @web.authenticated
     @authorized
     async def get(self, id: str, name: str = "") -> None:
-        """Return the row of a run, with "title_html" and "body_html"."""
-        view = await _find_run(self.clusters, id, name)
+        view = await _find_run(self.clusters, id, name or self.get_argument("cluster", ""))
         if view is None:
             self.set_status(HTTPStatus.NOT_FOUND)
             self.finish({"message": GONE, "reason": "NoSuchRun"})
             return
-        self.finish(_row(view.run) | {"title_html": view.title_html(), "body_html": view.body_html()})
+        self.finish(await self.describe(view))
+
+    async def describe(self, view: RunView) -> dict[str, object]:
+        return _row(view.run)
 
     @web.authenticated
     @authorized
     async def delete(self, id: str, name: str = "") -> None:
-        await self.clusters.ask(name, lambda query: query(StopRun(id)))
+        await _send(self.clusters, StopRun(id), name or self.get_argument("cluster", ""))
         self.set_status(HTTPStatus.NO_CONTENT)
         self.finish()
+
+
+class RunDataHandler(RunHandler):
+    """What the page of a run shows. `x` and `y` choose columns, and `drawing` names the figures that the page has."""
+
+    async def describe(self, view: RunView) -> dict[str, object]:
+        run = view.run
+        arguments = (self.get_argument(name, "", strip=False) for name in ("x", "y", "drawing"))
+        return {
+            "title_html": view.title_html(),
+            "body_html": view.body_html(),
+            "code_html": code_html(view),
+            "can_stop": run.is_active and run.has_elements,
+            "running": [_running_row(run, element) for element in view.details.running if run.is_active],
+            "results": await asyncio.to_thread(_results, view, *arguments),
+        }
+
+
+def _running_row(run: Run, element: RunningInput) -> dict[str, object]:
+    text = f"has run for {short_duration(max(0.0, (run.seconds or 0.0) - element.started))}"
+    if element.line:
+        text += f", at {element.line}"
+    return {"element": element.element, "name": element.name, "text": text}
+
+
+def _results(view: RunView, x: str, y: str, known_drawing: str) -> dict[str, object] | None:
+    from rustray._ui.dashboard import run_plots  # here, because the import of Bokeh takes long
+
+    if not view.run.is_active:  # a lost run still has its last running elements
+        view = RunView(view.run, view.details._replace(running=()))
+    data = page_data(view, x, y)
+    if data is None:
+        return None
+    drawing = json.dumps(data.drawing)
+    return data._asdict() | {
+        "x": data.drawing.x.name,
+        "y": data.drawing.ys[0].name,
+        "drawing": drawing,
+        "figures": None if drawing == known_drawing else run_plots.item(data.drawing),
+    }
+
+
+class SkipHandler(ClusterAPIHandler):
+    """Let the running element with the index `element` fail."""
+
+    @web.authenticated
+    @authorized
+    async def post(self, id: str) -> None:
+        element = self.number("element", -1)
+        if not 0 <= element <= MAX_INT:
+            raise OptionError("The URL needs the index of an element, as in ?element=3.")
+        await _send(self.clusters, SkipElement(id, element), self.get_argument("cluster", ""))
+        self.set_status(HTTPStatus.NO_CONTENT)
+        self.finish()
+
+
+class RunPageHandler(JupyterHandler):
+    """The page of a run. Without the argument `cluster`, it looks in all clusters."""
+
+    auth_resource = RESOURCE
+
+    @web.authenticated
+    @authorized
+    async def get(self, id: str) -> None:
+        config = {"id": id, "cluster": self.get_argument("cluster", "")}
+        script = (HERE / "run.js").read_text(encoding="utf-8")
+        finish_page(self, f"Run {id[:ID_DIGITS]}", config, script)
 
 
 class CardHandler(ClusterAPIHandler):
@@ -113,14 +186,22 @@ def _saved_view(id: str) -> RunView | None:
     return RunView.of_saved(stored, is_replaced)
 
 
+async def _cluster_names(clusters: ClusterManager, name: str) -> list[str]:
+    return [name] if name else [row["name"] for row in await clusters.all() if row["state"] == "running"]
+
+
+async def _send(clusters: ClusterManager, change: StopRun | SkipElement, name: str) -> None:
+    """Send a request to this cluster or to all. A cluster ignores the request for a run that it does not have."""
+    names = await _cluster_names(clusters, name)
+    await asyncio.gather(*(clusters.ask(name, lambda query: query(change)) for name in names))
+
+
 async def _find_run(clusters: ClusterManager, id: str, name: str = "") -> RunView | None:
     """Look on the disk, and ask this cluster or all. Raise the error of a cluster only if nothing has the run."""
     saved = await asyncio.to_thread(_saved_view, id)
     if saved is not None and not saved.run.is_active and saved.run.state != "lost":
         return saved
-    names = [name]
-    if not name:
-        names = [row["name"] for row in await clusters.all() if row["state"] == "running"]
+    names = await _cluster_names(clusters, name)
     answers = await asyncio.gather(
         *(clusters.ask(name, lambda query: read_run(query, id)) for name in names), return_exceptions=True
     )

@@ -112,7 +112,7 @@ def test_a_map_fails_while_its_page_is_closed(lab: Lab, page: Page, cluster: Clu
     expect(listed.get_by_text("epoch 1")).to_be_visible()
 
     fit.get_by_role("button").click()
-    tab = page.locator(".rr-RunTab")
+    tab = page.frame_locator(".rr-RunTab iframe")
     expect(tab.get_by_text('raise ValueError("no <table> in the page")').first).to_be_visible()
     expect(tab.get_by_text("reading 40").first).to_be_visible()
 
@@ -190,5 +190,5 @@ def test_a_failed_run_is_there_after_a_restart_of_everything(
         run_cell(cell_with(morning, "%rustray runs"))
         expect(output_of(cell_with(morning, "%rustray runs"))).to_contain_text("Saved runs use")
         card.get_by_text("Show the output that this page has missed").click()
-        expect(morning.locator(".rr-RunTab").get_by_text("reading 40").first).to_be_visible()
+        expect(morning.frame_locator(".rr-RunTab iframe").get_by_text("reading 40").first).to_be_visible()
         morning.close()

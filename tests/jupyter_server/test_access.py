@@ -103,7 +103,7 @@ async def test_get_and_head_change_nothing(
                 try:
                     await jp_fetch(path, method=method, params={"target": "for the details"})
                 except HTTPClientError as error:
-                    if handler is RunHandler and method == "GET":
+                    if issubclass(handler, RunHandler) and method == "GET":
                         assert error.code == 404  # no run has the id of the example
                         continue
                     assert error.code == 405, (method, path, error)

@@ -1,14 +1,11 @@
-// The errors and the output of one run, and the actions behind the rows of runs.
+// The tab with the page of one run, and the actions behind the rows of runs.
 
 import { JupyterFrontEnd } from '@jupyterlab/application';
 import { Dialog, showDialog, showErrorMessage } from '@jupyterlab/apputils';
-import { Poll } from '@lumino/polling';
 import { Widget } from '@lumino/widgets';
 import { rustrayIcon } from './icon';
 import { IRunActions } from './runs';
 import { hasElements, IRun, nounOf, RustRayServer } from './server';
-
-const INTERVAL_MS = 2000;
 
 const CONSEQUENCES = {
   cell: 'This interrupts its code.',
@@ -69,67 +66,38 @@ class RunTab extends Widget {
     this.title.icon = rustrayIcon;
     this.title.closable = true;
     this.node.tabIndex = -1;
-    this._problem.className = 'rr-Card-remark';
-    this._problem.hidden = true;
-    this.node.append(this._problem, this._heading, this._body);
-  }
-
-  dispose(): void {
-    this._poll.dispose();
-    super.dispose();
   }
 
   protected onAfterAttach(): void {
-    void this._poll.start();
+    void this.load();
   }
 
   protected onActivateRequest(): void {
     this.node.focus();
-    void this._poll.refresh();
+    void this.load();
   }
 
   protected onCloseRequest(): void {
     this.dispose();
   }
 
+  // The frame gets the page as text, for the reason in `dashboard.ts`. After an error, the next activation tries again.
   private async load(): Promise<void> {
-    try {
-      // The server has escaped all text of the user.
-      const { title_html, body_html } = await this.server.run(this.cluster, this.run.id);
-      this._heading.innerHTML = title_html;
-      this.showBody(body_html);
-      this._problem.hidden = true;
-    } catch (error) {
-      this._problem.textContent = (error as Error).message;
-      this._problem.hidden = false;
-      throw error; // the poll slows down
-    }
-  }
-
-  // New output must not close what the user reads, or remove a selection that the user wants to copy.
-  private showBody(html: string): void {
-    const selection = window.getSelection();
-    const isSelecting = selection && !selection.isCollapsed && this._body.contains(selection.anchorNode);
-    if (html === this._html || isSelecting) {
+    if (this._hasPage) {
       return;
     }
-    const sections = () => Array.from(this._body.querySelectorAll('details'));
-    const title = (section: HTMLElement) => section.firstElementChild?.textContent;
-    const wasOpen = new Map(sections().map(section => [title(section), section.open]));
-    this._body.innerHTML = this._html = html;
-    for (const section of sections()) {
-      section.open = wasOpen.get(title(section)) ?? section.open;
+    this._hasPage = true;
+    try {
+      const frame = document.createElement('iframe');
+      frame.title = this.title.label;
+      frame.sandbox.add('allow-scripts', 'allow-same-origin');
+      frame.srcdoc = await this.server.runPage(this.cluster, this.run.id);
+      this.node.replaceChildren(frame);
+    } catch (error) {
+      this._hasPage = false;
+      this.node.textContent = (error as Error).message;
     }
   }
 
-  private _problem = document.createElement('p');
-  private _heading = document.createElement('div');
-  private _body = document.createElement('div');
-  private _html = '';
-  private _poll = new Poll({
-    auto: false,
-    factory: () => this.load(),
-    frequency: { interval: INTERVAL_MS, backoff: true },
-    standby: () => !this.isVisible || document.hidden
-  });
+  private _hasPage = false;
 }

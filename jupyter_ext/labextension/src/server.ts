@@ -133,7 +133,7 @@ export class RustRayServer {
     return this.request('GET', runsPath(name));
   }
 
-  async run(name: string, id: string): Promise<IRun & { title_html: string; body_html: string }> {
+  async run(name: string, id: string): Promise<IRun> {
     return this.request('GET', URLExt.join(runsPath(name), encodeURIComponent(id)));
   }
 
@@ -161,6 +161,10 @@ export class RustRayServer {
   /** HTML of a panel's page. */
   async pageText(panel: string, cluster: string, theme: Theme): Promise<string> {
     return this.text('GET', pagePath(panel, cluster, theme));
+  }
+
+  async runPage(cluster: string, id: string): Promise<string> {
+    return this.text('GET', `rustray/runs/${encodeURIComponent(id)}` + URLExt.objectToQueryString({ cluster }));
   }
 
   private async request<T>(method: string, path: string, body?: unknown): Promise<T> {

@@ -253,6 +253,7 @@ def _new_run(
         outputs=_outputs(cell),
         may_skip=cell.code.may_skip,
         first_line=cell.first_line,
+        code=cell.input.source,
         collected=elements.body.collected,
         loop=cell.loop,
         created=elements.created,

@@ -61,3 +61,17 @@ def cell_of(value: Any) -> Cell:
 def _shortened(text: str) -> str:
     """A long text keeps its end, which identifies a path."""
     return str(text) if len(text) <= MAX_CHARS else "…" + text[1 - MAX_CHARS :]
+
+
+def cell_text(cell: Cell) -> str:
+    if cell is None:
+        return ""
+    return f"{cell:.6g}" if isinstance(cell, float) else str(cell)
+
+
+def input_name(inputs: Mapping[str, Cell], element: int) -> str:
+    """Return a name such as "rate=0.1 size=8". A text such as "<DataFrame>" fits many inputs, so add the position."""
+    parts = [f"{name}={cell_text(cell)}" for name, cell in inputs.items()]
+    if not parts or any(isinstance(cell, str) and cell.startswith("<") for cell in inputs.values()):
+        parts.append(f"position={element}")
+    return " ".join(parts)

@@ -24,6 +24,7 @@ class OwnedRun(Protocol):
 
     def take_report(self) -> RunReport: ...
     def request_stop(self) -> None: ...
+    def request_skip(self, element: int) -> None: ...
 
 
 class RunReporter:
@@ -63,6 +64,10 @@ class RunReporter:
     def stop(self, id: str) -> None:
         if run := self._active.get(id):
             run.request_stop()
+
+    def skip(self, id: str, element: int) -> None:
+        if run := self._active.get(id):
+            run.request_skip(element)
 
     def tick(self, now: float) -> None:
         with self._lock:

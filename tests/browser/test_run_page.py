@@ -1,0 +1,77 @@
+"""The plots of a loop on its card and its page, and the buttons of that page."""
+
+from __future__ import annotations
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from rustray import clusters
+from tests.support import eventually
+
+from .lab import Lab
+from .notebook import cell_with, kernel_is_ready, output_of, run_cell, write_notebook
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("stop_clusters"), pytest.mark.timeout(400)]
+
+TAG = "<img src=x>"
+SETUP = """\
+%load_ext rustray
+%rustray init --name sweep
+import os, time
+
+def energy(x):
+    while x in (2, 3, 4) and not os.path.exists("repaired"):
+        try:
+            time.sleep(0.05)
+        except KeyboardInterrupt:
+            if x != 3:
+                raise
+    return x * x"""
+LOOP = f"""\
+%%remote --map --name sweep --resume --num-cpus 0.5 --retries 0
+rows = []
+for x, label in enumerate(["{TAG}"] * 7):
+    rows.append({{"{TAG}": energy(x), "twice": 2 * x}})
+print("collected", len(rows))"""
+POINTS = "() => Bokeh.documents.at(-1)?.get_model_by_name('points').data.y0.toSorted((a, b) => a - b).join()"
+
+
+def test_a_loop_shows_its_results_and_skips_its_stragglers(lab: Lab, page: Page) -> None:
+    clusters.start("sweep", num_cpus=2)
+    (folder := lab.notebooks / "page").mkdir()
+    write_notebook(folder / "page.ipynb", SETUP, LOOP)
+    page.goto(lab.page("page", "page/page.ipynb"))
+    kernel_is_ready(page)
+    run_cell(cell_with(page, "init --name"))
+    run_cell(loop := cell_with(page, "--resume"))
+    expect(loop.get_by_role("img", name=f"{TAG} against x")).to_be_visible()
+    loop.get_by_role("link", name="Open its page").click()
+
+    tab = page.frame_locator(".rr-RunTab iframe")
+    running = tab.get_by_role("table", name="Running").get_by_role("row")
+    expect(running).to_have_count(3)
+    expect(running.first).to_contain_text("in energy()")
+    frame = page.locator(".rr-RunTab iframe").element_handle().content_frame()
+    eventually(lambda: frame.evaluate(POINTS) == "0,1,25,36")
+    tab.locator("#y").select_option("twice")
+    eventually(lambda: frame.evaluate(POINTS) == "0,2,10,12")
+    assert tab.locator("img[src=x]").count() == loop.locator("img[src=x]").count() == 0
+
+    for name in "x=2", "x=3":  # the second one ignores the interrupt
+        row = running.filter(has_text=name)
+        row.get_by_role("button", name="Skip").click()
+        row.get_by_role("button", name="Really skip?").click()
+        expect(row).to_have_count(0)
+    expect(tab.locator("#title")).to_contain_text("4 of 7 done, 2 failed, 1 running")
+    expect(tab.locator("#body")).to_contain_text("skipped after")
+    tab.get_by_role("button", name="Stop").click()
+    tab.get_by_role("button", name="Really stop?").click()
+    expect(tab.locator("#title")).to_contain_text("stopped after")
+
+    (folder / "repaired").touch()
+    page.get_by_role("tab", name="page.ipynb", exact=True).click()
+    kernel_is_ready(page)
+    run_cell(loop)
+    expect(output_of(loop).last).to_contain_text("collected 7")
+    expect(loop).to_contain_text("4 from the earlier run, 3 computed")
+    page.evaluate("() => jupyterapp.serviceManager.sessions.shutdownAll()")
