@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.loop_output import assert_figures_in_order
-from tests.support.loops import assert_results_are_visible
+from tests.support.loops import assert_loops_use_own_objects, assert_results_are_visible
 from tests.support.notebook import Notebook
 
 
@@ -67,3 +67,11 @@ def test_the_card_plots_the_results(client: Any, tmp_path: Path) -> None:
     with contextlib.closing(Notebook()) as notebook:
         notebook.run(f"%load_ext rustray\n%rustray init {address}\nimport rustray")
         assert_results_are_visible(notebook, tmp_path)
+
+
+@pytest.mark.parametrize("threads", [1])
+def test_loops_use_the_notebooks_objects(client: Any) -> None:
+    address = client.scheduler.address.replace("tcp://", "dask://")
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(f"%load_ext rustray\n%rustray init {address}")
+        assert_loops_use_own_objects(notebook)

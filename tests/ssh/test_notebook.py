@@ -453,3 +453,25 @@ def test_large_background_results_cross_the_link_only_when_they_are_needed(hosts
         notebook.ok("%rustray stop")
     finally:
         notebook.close()
+
+
+def test_the_page_of_a_run_has_its_results_and_skips_on_the_server(notebook: LaptopNotebook) -> None:
+    notebook.ok(
+        "import time\n"
+        "from rustray._base.wire.messages.queries import SkipElement\n"
+        "from rustray._runtime.client.session import current\n"
+        "from rustray._ui.dashboard.run_page import page_data\n"
+        "def view():\n    return rustray.runs('paged')[0]._view"
+    )
+    notebook.ok(
+        "%%remote --map -b --retries 0 --name paged\nys = []\nfor x in range(3):\n"
+        "    time.sleep(3600 * (x == 2))\n    ys.append(x + 10)"
+    )
+    eventually(lambda: notebook.ok("[one.name for one in view().details.running]") == "['x=2']")
+    eventually(lambda: notebook.ok("bool(view().details.preview)") == "True")
+    notebook.ok("current().requests.query(SkipElement(view().run.id, 2))")
+    eventually(lambda: notebook.ok("view().run.state") == "'failed'")
+    assert "skipped after" in notebook.ok("view().run.error")
+    rows = "rustray.runs('paged')[0].results[:2]"
+    eventually(lambda: notebook.run(rows).value == "[{'ys': 10}, {'ys': 11}]")
+    assert notebook.ok("set(page_data(view()).sources['points']['y0']) == {10, 11, None}") == "True"

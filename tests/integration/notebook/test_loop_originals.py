@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.integration.notebook.test_resumed_loops import value_of
-from tests.support.loops import run_fresh
+from tests.support.loops import assert_loops_use_own_objects, run_fresh
 from tests.support.notebook import OPEN, Notebook
+from tests.support.ssh_server import also_over_ssh
 
 SETUP = """
 import numpy as np
@@ -29,6 +30,11 @@ REPAIR = "def check(k): pass"
 
 def start(notebook: Notebook, bad: int | None = None) -> None:
     value_of(notebook, SETUP.replace("BAD", str(bad)))
+
+
+@also_over_ssh("notebook")
+def test_loops_use_the_notebooks_objects(notebook: Notebook) -> None:
+    assert_loops_use_own_objects(notebook)
 
 
 def test_a_failure_changes_no_input_and_resume_changes_each_once(notebook: Notebook) -> None:
