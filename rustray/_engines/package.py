@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import io
 import os
-import shutil
 import struct
-import sys
-import tempfile
 import zipfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from importlib import util
 from pathlib import Path
 
 from rustray._base.wire.builds import BUILD, FOLDER
+from rustray._pickling.serialization.pickler import OnArrival
+
+INSTALLER_MODULE = "rustray_installer"
+"""The name of `installer.py` in the archive. Importing it does not import RustRay."""
+_INSTALLER = Path(__file__).with_name("installer.py")
 
 
 def package_name() -> str:
@@ -25,42 +27,17 @@ def archive(*other_packages: str) -> bytes:
     """Return a ZIP file with RustRay and with the packages in these folders."""
     content = io.BytesIO()
     with zipfile.ZipFile(content, "w") as files:
+        files.writestr(zipfile.ZipInfo(f"{INSTALLER_MODULE}.py"), _INSTALLER.read_bytes())
         for package in (FOLDER, *other_packages):
             for name, data in _files(package):
                 files.writestr(zipfile.ZipInfo(name), data, zipfile.ZIP_DEFLATED, compresslevel=1)
     return content.getvalue()
 
 
-def installer() -> Callable[[str, Callable[[], bytes]], None]:
-    """Return a function that unpacks the archive below a folder, and lets `import` find it.
-
-    The function is local, so it is pickled with its code. It must use only the standard library.
-    """
-    name = package_name()
-
-    def install(parent: str, read_archive: Callable[[], bytes]) -> None:
-        folder = os.path.join(parent, name)
-        if folder in sys.path:
-            return
-        if not os.path.isdir(folder):
-            unpacked = tempfile.mkdtemp(dir=parent)
-            with zipfile.ZipFile(io.BytesIO(read_archive())) as files:
-                files.extractall(unpacked)
-            try:
-                os.rename(unpacked, folder)
-            except OSError:  # another worker of this machine was faster
-                shutil.rmtree(unpacked)
-        # The process may have loaded another build, with its import hooks.
-        other_builds = os.path.join(parent, "rustray-")
-        sys.path[:] = [folder, *(path for path in sys.path if not str(path).startswith(other_builds))]
-        sys.meta_path[:] = [
-            hook for hook in sys.meta_path if not type(hook).__module__.startswith("rustray.")
-        ]
-        for module in sys.modules.copy():
-            if module.partition(".")[0] == "rustray":
-                del sys.modules[module]
-
-    return install
+def installer(expression: str, **variables: object) -> OnArrival:
+    """Return an object that becomes the value of an expression in `installer.py`, when any Python unpickles it."""
+    variables["source"] = _INSTALLER.read_text()
+    return OnArrival(eval, f"exec(source, globals()) or {expression}", variables)
 
 
 def _files(package: str) -> Iterator[tuple[str, bytes]]:

@@ -44,8 +44,8 @@ class _Installing:
         return pickle.loads(self._pickled)
 
     def __reduce__(self) -> tuple[object, ...]:
-        install = package.installer()
-        key = package.package_name().encode()
+        install: Any = package.installer("install")
+        name = package.package_name()
         this_module = __name__
 
         def load(pickled: bytes) -> object:
@@ -53,7 +53,9 @@ class _Installing:
             if this_module not in sys.modules:
                 context = ray.get_runtime_context()
                 folder = os.path.join(context.get_temp_dir(), context.get_session_name())
-                install(folder, lambda: internal_kv._internal_kv_get(key, namespace=KV_NAMESPACE))
+                install(
+                    name, folder, lambda: internal_kv._internal_kv_get(name.encode(), namespace=KV_NAMESPACE)
+                )
             return importlib.import_module(this_module)._Installing(pickled)
 
         return load, (self._pickled,)

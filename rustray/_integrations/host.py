@@ -6,6 +6,8 @@ from collections.abc import Callable
 from types import ModuleType
 
 is_worker = False
+is_on_engine = False
+"""Whether this is a worker of Ray or Dask."""
 publish: Callable[..., None]
 """Sends a Jupyter message to the cell of a task. It takes the type, the content, and optionally the task."""
 current_task: Callable[[], object]

@@ -19,19 +19,11 @@ import pytest
 
 from rustray._cluster.deploy.processes import free_ports
 from tests.engines.conftest import START_S, Python, is_listening, ray_head, ray_node, running
-from tests.launchers.conftest import require, slurm  # noqa: F401  # a fixture
+from tests.engines.pods import isolated_python
+from tests.launchers.conftest import slurm  # noqa: F401  # a fixture
 from tests.support import eventually
 from tests.support.notebook import Notebook, Shown
 
-NOT_ON_WORKERS = ("rustray", "ipython", "msgspec", "pathspec", "pysyncobj", "setproctitle", "xxhash")
-# Ray is then a minimal installation, which starts faster.
-NOT_ON_WORKERS += ("aiohttp_cors", "opencensus")
-WORKER_PYTHON = """#!/bin/sh
-export PYTHONPATH={top}/packages
-cd {top}/home
-exec unshare --mount sh -c \\
-    'mount -t tmpfs tmpfs {top}/project && mount --bind {top}/disk {top}/data && exec "$0" "$@"' {python} "$@"
-"""
 GATEWAY = """
 c.DaskGateway.address = "127.0.0.1:0"
 c.DaskGateway.backend_class = "dask_gateway_server.backends.local.UnsafeLocalBackend"
@@ -80,17 +72,7 @@ class Backend(NamedTuple):
 
 @pytest.fixture
 def workers(python: Python, tmp_path: Path) -> Python:
-    """The Python of the workers. What the test writes into "disk" is in "data" for them."""
-    require("unshare")
-    for name in ("project", "home", "disk", "data", "packages"):
-        (tmp_path / name).mkdir()
-    for package in Path(pd.__file__).parents[1].iterdir():
-        if not package.name.lower().startswith(NOT_ON_WORKERS):
-            (tmp_path / "packages" / package.name).symlink_to(package)
-    program = tmp_path / "python"
-    program.write_text(WORKER_PYTHON.format(top=tmp_path, python=python.program))
-    program.chmod(0o755)
-    return Python(program, "")
+    return isolated_python(python, tmp_path)
 
 
 @pytest.fixture
@@ -194,9 +176,9 @@ def test_the_story_of_the_readme(backend: Backend, notebook: Notebook, tmp_path:
     assert computed("--cache") == 1
     assert run("list(fits.to_pandas().fit)").value == "[60, 60, 5, 20, 15, 12, 10]"
 
-    assert "Data files are not synced" in notebook.run("%%remote\nopen('notes.txt').read()").error
-    notes = [run(f"%%remote\nopen('{name}.txt', 'w').close()").text["stderr"] for name in ("a", "b")]
-    assert "a.txt was written on" in notes[0] and not notes[1]
+    assert "add the line '!notes.txt'" in notebook.run("%%remote\nopen('notes.txt').read()").error
+    run("%%remote\nopen('a.txt', 'w').close()")
+    assert (tmp_path / "project/a.txt").exists()
     assert "pip install ipython" in notebook.run("%%remote\n!ls").error
 
     run("panels = rustray.dashboard('nodes', 'resources', 'tasks')\npanels")

@@ -17,4 +17,7 @@ for it.
 
 Read `program.py` for the driver's side, and `worker.py` and then `copies.py` for the node's side.
 `folders.py`, `outer_files.py` and `privacy.py` decide which files are sent.
+
+On Ray and Dask, the file server is in the driver, and each program has its own copies: see
+`_engines/driver_service.py` and `_engines/programs.py`.
 """

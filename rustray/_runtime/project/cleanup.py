@@ -6,17 +6,20 @@ import contextlib
 import re
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from rustray._base.system.shared_lock import SharedLock
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import StoredCopy
 from rustray._runtime.project.file_server import keep_only_undelivered
+from rustray._runtime.project.files import File
 from rustray._runtime.project.receipts import RECEIPTS_FILE
 
 UNUSED_S = 7 * 24 * 3600
 """Seconds after which an unused copy is removed, except the files that exist only there."""
+KEEP_FILE = "detached"
+"""A copy with this file stays when its program leaves, because a detached actor works in it."""
 _OWN_NAME = re.compile(r"[0-9a-f]{16}-\d+")
 
 
@@ -49,10 +52,17 @@ def _project_folders() -> Iterator[Path]:
                 yield folder
 
 
-def _clear(folder: Path) -> bool:
+def remove_copy_of_program(folder: Path) -> None:
+    """Remove the copy of a program that has left an engine. Its driver had each file before it confirmed it."""
+    with contextlib.suppress(OSError):  # another worker is faster
+        if (folder / "record").exists() and not (folder / KEEP_FILE).exists():
+            _clear(folder, lambda _path, file: bool(file.digest))
+
+
+def _clear(folder: Path, is_delivered: Callable[[str, File], bool] | None = None) -> bool:
     """Remove what the driver has sent or received. Return whether files of tasks stay."""
     with SharedLock(folder / "keeper.lock", timeout=0):
-        StoredCopy(folder.name).clear(keep_only_undelivered(folder))
+        StoredCopy(str(folder)).clear(is_delivered or keep_only_undelivered(folder).has)
         subfolders = [folder / name for name in ("files", "kept", "unsent", "contents")]
         rest = (path for subfolder in subfolders for path in subfolder.rglob("*"))
         if any(path.is_file() and path.parent.name != "__pycache__" for path in rest):

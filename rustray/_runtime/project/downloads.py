@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from rustray._base.system.files import write_at
 from rustray._runtime.project import files
-from rustray._runtime.project.file_server import FileServerClient, ProjectFileServer
+from rustray._runtime.project.file_server import FileServerCalls, ProjectFileServer
 from rustray._runtime.project.files import File, Stamp
 
 PROGRESS_S = 2.0
@@ -20,7 +20,7 @@ Download = Iterator[tuple[str, File, bytes]]
 
 
 def download(
-    server: FileServerClient, versions: Mapping[str, File | None], show: Callable[[str], None]
+    server: FileServerCalls, versions: Mapping[str, File | None], show: Callable[[str], None]
 ) -> Download:
     """Yield each path with its version and content. Versions that the server has replaced meanwhile are left out."""
     wanted: dict[str, list[tuple[str, File]]] = {}

@@ -4,6 +4,8 @@
    A folder of the copy that is outside each synced root cannot be listed either.
 2. An absolute path into the driver's folder names another folder on this machine, or none. A task cannot write there,
    list a missing folder, or read a file that differs. Files that exist only on this machine are allowed.
+3. On Ray and Dask, most untracked files stay at home. So a task cannot read such a file, and the user's code cannot
+   test it. Libraries can, because many test a file before they replace it.
 
 The errors are not OSErrors, because `glob` and `os.walk` would hide them. Compiled libraries cause no audit events.
 """
@@ -20,23 +22,42 @@ from fnmatch import fnmatch
 from types import FrameType
 from typing import Any
 
-from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
+from rustray._base.errors.task_error import is_own_file
 from rustray._pickling.serialization.modules import is_installed
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.files import is_inside
-from rustray._runtime.project.folders import NO_ROOM, OUTSIDE, PRIVATE
+from rustray._runtime.project.folders import NO_ROOM, OUTSIDE, PRIVATE, SECRET
 
 _LISTINGS = ("os.listdir", "os.scandir")
 _GLOBS = ("pathlib.Path.glob", "pathlib.Path.rglob")
-_EVENTS = frozenset(("open", "sqlite3.connect", "os.mkdir", "os.rename", *_LISTINGS, *_GLOBS))
+EVENTS = frozenset(("open", "sqlite3.connect", "os.mkdir", "os.rename", *_LISTINGS, *_GLOBS))
+TEST_EVENTS = ("os.stat", "os.access")
+"""These are not audit events: see `_integrations.file_events`."""
+_TESTS = frozenset("exists isfile is_file stat getsize getmtime getctime getatime".split())
+_OF_PATHS = re.compile(r"genericpath|pathlib\b")
+_CALLS_TASKS = re.compile(r"rustray\.(_maps\.worker\.|_runtime\.worker\.(executor|time_limits))")
+"""These modules call the user's function, which may be Python's own, as in `rustray.map(os.path.exists, paths)`."""
 _EXEMPT = re.compile(r"(_frozen_)?importlib|pkgutil|pkg_resources|rustray\.")
 """These modules look for modules, which are always sent, or maintain the copy."""
 _SEARCHES = re.compile(
     r"_frozen_importlib|importlib\._bootstrap|rustray\._runtime\.fingerprints\.files\.stamps"
 )
 """An import may look anywhere, also through other modules. So does the search for the files that a map may use."""
+
+
+def _is_users_test(frame: FrameType | None) -> bool:
+    """Return whether the user's own code asks for a file, directly or through `os.path` or `pathlib`."""
+    while frame is not None and _OF_PATHS.match(str(frame.f_globals.get("__name__"))):
+        if frame.f_code.co_name not in _TESTS:
+            return False
+        frame = frame.f_back
+    if frame is None:
+        return False
+    return is_own_file(frame.f_code.co_filename) or bool(
+        _CALLS_TASKS.match(str(frame.f_globals.get("__name__")))
+    )
 
 
 def is_users_frame(caller: FrameType | None) -> bool:
@@ -76,10 +97,39 @@ class Guard:
         self.roots: Collection[str] = ()
         """The driver's synced folders."""
 
-    def install(self) -> None:
-        patches.listen(_EVENTS, self._on_event)
+    def refuse_unsent(self, event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+        """Apply rule 3 to any event. A FileNotFoundError would not do, because code skips missing files."""
+        if event in TEST_EVENTS:
+            is_checked = _is_users_test(caller)
+        else:
+            is_checked = event == "open" and not args[2] & os.O_CREAT and is_users_frame(caller)
+        if not is_checked or not isinstance(args[0], str | bytes | os.PathLike):
+            return
+        given = os.path.abspath(os.fsdecode(args[0]))
+        if os.path.exists(given):
+            return
+        top = self._copy.top
+        if not is_inside(given, top):
+            is_known = self._copy.file(given) or self._copy.file(f"{given}/")
+            if is_known and self._folder_of(given):
+                raise self._refusal(given, "does not exist")
+        elif note := self._note_of_missing(given):
+            raise RuntimeEnvSetupError(
+                f"A task on {self._host} cannot use {given.removeprefix(top)}. It {note}."
+            )
 
-    def _on_event(self, event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+    def _note_of_missing(self, missing: str) -> str:
+        """Return why the driver may have this file of the copy. Return "" for hidden files and credentials."""
+        path = missing.removeprefix(self._copy.top)
+        if any(fnmatch(os.path.basename(path), pattern) for pattern in PRIVATE):
+            return ""
+        if file := self._copy.file(path):
+            return "" if file.note.startswith(SECRET) else file.note
+        note = self.note_of_folder(missing)
+        return "" if note == OUTSIDE else note
+
+    def on_event(self, event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+        """Apply rules 1 and 2 to one of the `EVENTS`."""
         is_database = event == "sqlite3.connect"
         if is_database or (event == "open" and _keeps_content(args[2])):
             if isinstance(args[0], str | bytes | os.PathLike):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
+from collections.abc import Mapping
 from functools import partial
 
 from rustray._base.errors import SessionError
@@ -20,18 +21,56 @@ ANSWER_S = 30.0
 """A query without an answer is sent again after this time."""
 
 
+class VersionTables:
+    """Shows each package once whose version differs on a machine. Any thread may call the methods."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._installed = versions.installed()
+        self.machines: list[tuple[str, Mapping[str, str]]] = []
+        """The name and the versions of the first machine with each set of versions."""
+        self._shown: set[tuple[str, str, str | None]] = set()
+        self._lock = threading.Lock()
+        self._compare_at = 0.0
+        session.on_tick.append(self._tick)
+
+    def add(self, name: str, there: Mapping[str, str]) -> None:
+        with self._lock:
+            if all(known != there for _name, known in self.machines):
+                self.machines.append((name, there))
+                self._show_differences()
+
+    def _tick(self) -> None:
+        # Also without a new machine, because a notebook imports most packages after `init`.
+        if (now := time.monotonic()) >= self._compare_at:
+            self._compare_at = now + COMPARE_EVERY_S
+            with self._lock:
+                self._show_differences()
+
+    def _show_differences(self) -> None:
+        # If packages follow the driver, the installation names what is missing.
+        if not self.machines or self._session.code.modules.update_packages is not None:
+            return
+        # The machines may have got a later installation too, but their versions are not read again.
+        used = dict(item for item in versions.used().items() if item in self._installed.items())
+        for machine, there in self.machines:
+            new = {
+                name: here for name, here in used.items() if (name, here, there.get(name)) not in self._shown
+            }
+            self._shown |= {(name, here, there.get(name)) for name, here in new.items()}
+            if table := versions.differences(new, there, machine):
+                cells.writer()("display_data", versions.as_display(table, machine))
+
+
 class OtherMachines:
     """`is_gateway`: no node of the driver's machine runs tasks."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self.is_gateway = False
-        self._installed = versions.installed()
         self._known: list[int] = []
-        self._others: list[NodeMachine] = []
-        self._shown: set[tuple[str, str, str | None]] = set()
+        self._tables = VersionTables(session)
         self._lock = threading.Lock()
-        self._compare_at = 0.0
         self._ask_at = 0.0
         self._asked_joins = self._answered_joins = -1  # values of `HeadContact.joins`
         self.ask()
@@ -39,7 +78,7 @@ class OtherMachines:
 
     @property
     def have_joined(self) -> bool:
-        return bool(self._others)
+        return bool(self._tables.machines)
 
     @property
     def exist(self) -> bool:
@@ -63,11 +102,6 @@ class OtherMachines:
             self._session.requests.query_soon(
                 ListMachines(list(self._known)), partial(self._on_answer, joins)
             )
-        # Also without a new node, because a notebook imports most packages after `init`.
-        if now >= self._compare_at:
-            self._compare_at = now + COMPARE_EVERY_S
-            with self._lock:
-                self._show_differences()
 
     def _on_answer(self, joins: int, machines: list[NodeMachine]) -> None:
         with self._lock:
@@ -77,21 +111,4 @@ class OtherMachines:
                 if machine.is_gateway:
                     self.is_gateway |= machine.node == node_of(self._session.client)
                 elif machine.view != file_system_view():
-                    if all(other.versions != machine.versions for other in self._others):
-                        self._others.append(machine)
-            self._show_differences()
-
-    def _show_differences(self) -> None:
-        # If packages follow the driver, the installation names what is missing.
-        if not self._others or self._session.code.modules.update_packages is not None:
-            return
-        # The nodes may have got a later installation too, but their versions are not read again.
-        used = dict(item for item in versions.used().items() if item in self._installed.items())
-        for machine in self._others:
-            there = machine.versions
-            new = {
-                name: here for name, here in used.items() if (name, here, there.get(name)) not in self._shown
-            }
-            self._shown |= {(name, here, there.get(name)) for name, here in new.items()}
-            if table := versions.differences(new, there, machine.hostname):
-                cells.writer()("display_data", versions.as_display(table, machine.hostname))
+                    self._tables.add(machine.hostname, machine.versions)

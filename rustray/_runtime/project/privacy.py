@@ -40,6 +40,7 @@ class Objection(Enum):
     UNTRACKED_TARGET = (
         "It is behind a link whose target is ignored, or is not tracked in this Git repository."
     )
+    UNTRACKED = "Other people may use this cluster, so it gets only the files that Git tracks."
 
 
 class _Route(NamedTuple):
@@ -60,6 +61,8 @@ class Privacy:
         The folder into which links may lead although Git does not track their targets, or None.
     allows_credentials
         Whether a `runtime_env` names `top`. The user then wants files such as `.env` too.
+    needs_tracking
+        Whether a file stays unless Git tracks it or `.rustrayignore` includes it.
     """
 
     def __init__(
@@ -71,6 +74,7 @@ class Privacy:
         project: str,
         link_area: str | None,
         allows_credentials: bool = False,
+        needs_tracking: bool = False,
     ) -> None:
         self._top = os.path.join(top, "")
         self._real_top = os.path.join(os.path.realpath(top), "")
@@ -80,6 +84,7 @@ class Privacy:
         self._repositories = repositories
         self._link_area = link_area
         self._allows_credentials = allows_credentials
+        self._needs_tracking = needs_tracking
         self._routes = {self._top: _Route(self._real_top, [])}
 
     def objection(self, path: str, *, is_link: bool) -> Objection | None:
@@ -97,6 +102,8 @@ class Privacy:
         repositories = self._repositories
         if repositories.excludes(path, self._real_project):
             return Objection.EXCLUDED
+        if self._needs_tracking and not repositories.tracks(repositories.top_of(self._real_top), target):
+            return Objection.UNTRACKED
         if target == path:
             return None
         if repositories.excludes(target, self._real_project):

@@ -322,7 +322,9 @@ def test_an_incomplete_folder_cannot_be_listed(
         Path("frames", str(number)).touch()
     rustray.init(cluster.address)
     for code in ("__import__('glob').glob('frames/*')", "list(Path().rglob('*'))", "open('frames/0')"):
-        with pytest.raises((FileNotFoundError, RuntimeEnvSetupError), match="frames.* was not sent.*rsync"):
+        with pytest.raises(
+            (FileNotFoundError, RuntimeEnvSetupError), match="frames.* was not sent.*Copy large data"
+        ):
             run(code)
     assert run("os.listdir('data')") == ["x.csv"]
     assert run("len(os.listdir('frames'))", runtime_env={"working_dir": "."}) == 501

@@ -22,10 +22,8 @@ from rustray._runtime.fingerprints.files.stamps import Paths
 
 def works_in_copy(session: Session, options: TaskOptions) -> bool:
     """Return whether tasks may work in copies of the driver's folder."""
-    if "working_dir" in (options.runtime_env or {}):
+    if "working_dir" in (options.runtime_env or {}) or not session.backend.is_native:
         return True
-    if not session.backend.is_native:
-        return "engine_env" in session.info and "working_dir" in dict(session.info["engine_env"][0])
     has_copy = (session.info.get("runtime_env") or {}).get("cwd")
     has_machines = session.project.state is not None or session.info.get("on_gateway")
     return bool(has_copy or has_machines)
