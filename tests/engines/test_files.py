@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import socket
 import subprocess
@@ -59,8 +60,8 @@ class Cluster(NamedTuple):
 
     def copies(self) -> set[str]:
         """Return the names of the files in the workers' copies."""
-        paths = self.top.glob("home/*/projects/*/files/**/*")
-        return {path.name for path in paths if path.is_file()}
+        walk = os.walk(self.top / "home")  # unlike `glob`, it allows a folder to disappear
+        return {name for folder, _, names in walk for name in names if os.path.isfile(f"{folder}/{name}")}
 
 
 @pytest.fixture(scope="module", params=["dask", "ray"])
@@ -144,18 +145,18 @@ def test_a_loop_equals_plain_python(project: Project, tmp_path: Path, name: str,
 
 
 @pytest.mark.parametrize(
-    ("code", "line"),
+    ("code", "path"),
     [
-        ("os.path.exists('raw/scan.csv')", "!raw/scan.csv"),
-        ("[path for path in Path('raw').iterdir() if path.is_file()]", "!raw/scan.csv"),
-        ("pd.read_csv('raw/scan.csv')", "!raw/scan.csv"),
-        ("np.loadtxt('raw/scan.csv')", "!raw/scan.csv"),
-        ("try:\n    open('ignored/old.csv')\nexcept OSError:\n    pass", "!ignored/old.csv"),
+        ("os.path.exists('raw/scan.csv')", "raw/scan.csv"),
+        ("[path for path in Path('raw').iterdir() if path.is_file()]", "raw/scan.csv"),
+        ("pd.read_csv('raw/scan.csv')", "raw/scan.csv"),
+        ("np.loadtxt('raw/scan.csv')", "raw/scan.csv"),
+        ("try:\n    open('ignored/old.csv')\nexcept OSError:\n    pass", "ignored/old.csv"),
     ],
 )
-def test_a_file_that_has_stayed_at_home_is_an_error(project: Project, code: str, line: str) -> None:
+def test_a_file_that_has_stayed_at_home_is_an_error(project: Project, code: str, path: str) -> None:
     error = project.notebook.run(f"%%remote\n{code}").error
-    assert f"add the line '{line}' to {project.folder}/.rustrayignore" in error
+    assert f"add the line '!/{path}' to {project.folder}/.rustrayignore" in error
 
 
 def test_an_absolute_path_is_an_error(project: Project) -> None:
@@ -174,7 +175,7 @@ def test_private_files_follow_the_rules_of_servers(project: Project, cluster: Cl
 
 def test_a_library_can_replace_a_file_that_has_stayed_at_home(project: Project) -> None:
     project.write({"figures/line.png": "earlier", "figures/copy.json": "earlier"})
-    code = "import matplotlib.pyplot as plt\nplt.savefig(Path('figures/line.png').resolve(), format='png')\nplt.close()\n"
+    code = "import matplotlib.pyplot as plt\nplt.savefig(Path('figures/line.png').resolve())\nplt.close()\n"
     shown = project.run(f"%%remote\n{code}shutil.copy('settings.json', 'figures/copy.json')")
     assert "Your earlier versions stay in" in shown.text["stderr"]
     assert (project.folder / "figures/line.png").read_bytes().startswith(b"\x89PNG")
