@@ -60,6 +60,10 @@ class Capacity:
     def slots(self, needed: Resources) -> int:
         return slots_of(self._nodes, needed)
 
+    def ask_soon(self) -> None:
+        """Read the nodes at the next tick. A map submits more tasks only when it knows of more slots."""
+        self._asked = -math.inf
+
     def tick(self, now: float, demands: Sequence[UnfinishedWork], *, is_working: bool = False) -> None:
         if not demands:
             self._empty_since = None

@@ -7,7 +7,7 @@ import contextlib
 import pickle
 import threading
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from distributed import get_worker, threadpoolexecutor
@@ -22,7 +22,7 @@ from rustray._engines.records import (
     FinalMessage,
     TaskRequest,
 )
-from rustray._engines.worker import run_task, with_stored_values
+from rustray._engines.worker import open_channels, run_task, with_stored_values
 
 TURN_S = 10.0
 """Seconds for which a call of an actor waits for earlier calls that have not arrived."""
@@ -34,6 +34,8 @@ def execute(package_name: str, packed: bytes, buffers: Sequence[memoryview], *re
     code, payload = pickle.loads(packed, buffers=buffers)
     try:
         status = run_task(DaskEngine, code, payload, *ready)
+    except KeyboardInterrupt:  # an interrupt has just missed the user's code, and Dask would close the worker
+        raise errors.TaskCancelledError.of("the task") from None
     finally:
         pool = getattr(threadpoolexecutor.thread_state, "executor", None)
         if pool is not None and threading.current_thread() not in pool._threads:
@@ -42,6 +44,15 @@ def execute(package_name: str, packed: bytes, buffers: Sequence[memoryview], *re
     if isinstance(status, list):
         return status
     return with_stored_values(DaskValue.copy_of, status)
+
+
+def interrupt(keys: Mapping[object, bool]) -> None:
+    """Mark the tasks with these keys for the next tick. Each value is the option `recursive`."""
+    for engine, channel in open_channels():
+        assert isinstance(engine, DaskEngine)
+        if (key := engine.key_of(channel.thread)) in keys:
+            channel.stops_children = keys[key]
+            channel.must_stop = True
 
 
 def create_actor(package_name: str, packed: bytes) -> _DaskActor:

@@ -63,7 +63,10 @@ class LocalFileServer:
 class DriverService:
     """Without `syncs`, the engine gives the workers a working directory of its own."""
 
-    def __init__(self, session: Session, engine: Engine, *, syncs: bool) -> None:
+    def __init__(
+        self, session: Session, engine: Engine, on_new_worker: Callable[[], object], *, syncs: bool
+    ) -> None:
+        self._on_new_worker = on_new_worker
         self._link = session.project
         self._engine = engine
         self.versions = VersionTables(session)
@@ -99,6 +102,7 @@ class DriverService:
     def _result(self, request: object) -> object:
         match request:
             case Hello():
+                self._on_new_worker()
                 self._nodes.add(request.node)
                 self.versions.add(request.host, request.versions)
                 return None

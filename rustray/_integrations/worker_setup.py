@@ -74,13 +74,22 @@ def _after_library(name: str) -> None:
 
 
 def display(*objects: Any, **options: Any) -> Any:
-    """Do the same as IPython's `display`. Without IPython, print the objects."""
+    """Do the same as IPython's `display`. Without IPython, show tables as HTML, and print other objects."""
     try:
         from IPython.display import display as show
     except ImportError:
-        print(*objects)
+        for value in objects:
+            _display_without_ipython(value)
         return None
     return show(*objects, **options)
+
+
+def _display_without_ipython(value: Any) -> None:
+    has_html = callable(getattr(type(value), "_repr_html_", None))
+    if has_html and isinstance(html := value._repr_html_(), str):
+        host.publish("display_data", {"data": {"text/plain": repr(value), "text/html": html}, "metadata": {}})
+    else:
+        print(value)
 
 
 def import_ipython() -> ModuleType:

@@ -259,29 +259,20 @@ def test_values_of_a_generator_arrive_while_it_runs(address: str) -> None:
 # -- cancelling --------------------------------------------------------------------------------------------
 
 
-def test_cancel(address: str, tmp_path: Path) -> None:
-    can_interrupt = address.startswith("ray")
-
+def test_cancel(tmp_path: Path) -> None:
     @rustray.remote
     def sleep() -> None:
         tick(tmp_path / "begun")
-        while not (tmp_path / "end").exists():
+        while True:
             time.sleep(0.1)
 
     refs = [sleep.remote() for _ in range(12)]
     eventually(lambda: ticks(tmp_path / "begun") == 4, 120)
     time.sleep(2)  # running tasks report their start within a second
-    if can_interrupt:
-        rustray.cancel(refs[0])
-        with pytest.raises(TaskCancelledError):
-            rustray.get(refs[0], timeout=30)
-    else:
-        with pytest.raises(UnsupportedError, match="continues"):
-            rustray.cancel(refs)
-    stopped = rustray.cancel_all()
-    assert stopped.dropped > 0 and (stopped.left == 0) == can_interrupt
-    assert "sleep" in str(stopped) or can_interrupt
-    (tmp_path / "end").touch()  # for Dask, which cannot stop running tasks
+    rustray.cancel(refs[0])
+    with pytest.raises(TaskCancelledError):
+        rustray.get(refs[0], timeout=30)
+    assert rustray.cancel_all().dropped > 0
     assert len(rustray.wait(refs, num_returns=12, timeout=60)[0]) == 12
 
 

@@ -36,6 +36,7 @@ def test_the_iterations_of_a_loop_run_alone(client: Any, threads: int) -> None:
         shown = notebook.run(f"%%remote --map\nfor seed in range(9):\n    {body}")
         assert notebook.run("values == [random.Random(seed).random() for seed in range(9)]").value == "True"
         assert ("threads_per_worker=1" in shown.card) == (threads > 1)
+        assert "of work on 1 worker" in shown.card and "environment variables" not in shown.text["stderr"]
         assert "threads_per_worker" not in repr(notebook.run("rustray.map(abs, range(3));"))
         seeded = (
             "random.seed(1)\nnp.random.seed(1)\nvalues = []\n"

@@ -162,10 +162,7 @@ def test_an_unread_error_appears_once(notebook: Notebook) -> None:
 
 
 @pytest.mark.parametrize("magic", [True, False])
-def test_the_stop_button_stops_the_tasks_of_the_cell(
-    notebook: Notebook, address: str, magic: bool, tmp_path: Path
-) -> None:
-    can_interrupt = address.startswith("ray")
+def test_the_stop_button_stops_the_tasks_of_the_cell(notebook: Notebook, magic: bool, tmp_path: Path) -> None:
     end = tmp_path / "end"
     body = f"import os\nprint('begins', flush=True)\nwhile not os.path.exists({str(end)!r}): time.sleep(0.1)"
     notebook.run("@rustray.remote\ndef hold():\n    " + body.replace("\n", "\n    "))
@@ -174,12 +171,8 @@ def test_the_stop_button_stops_the_tasks_of_the_cell(
     notebook.interrupt()
     shown = notebook.finish(cell)
     assert shown.kind == "KeyboardInterrupt"
-    end.touch()  # for Dask, which cannot stop running tasks
     text = shown.error + shown.text["stderr"]
-    if can_interrupt:
-        assert re.search(r"\d tasks? stopped", text)
-    else:
-        assert re.search(r"\d still running \((hold|cell_\d+)\)", text)
+    assert re.search(r"\d tasks? stopped", text)
     assert notebook.run("%%remote\n'free again'").value == "'free again'"
 
 

@@ -25,6 +25,7 @@ class Engine:
     def announce(self, seconds): pass
     def nodes(self): return []
     def listen(self, take): ...
+    def serve(self, on_request): return "address"
     def close(self):
         print("the session ends")
 
