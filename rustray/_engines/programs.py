@@ -247,7 +247,10 @@ class Programs:
                 program.renew()
         left = [program for program in programs if not self._engine.is_present(program.address)]
         busy = {channel.program for channel in list(self._channels.values())} if left else ()
-        return [self._programs.pop(program.address) for program in left if program.address not in busy]
+        left = [self._programs.pop(program.address) for program in left if program.address not in busy]
+        if self.current in left:
+            self.current = None
+        return left
 
 
 def _note_unsynced_write(channel: EngineChannel, path: Any, flags: int) -> None:
