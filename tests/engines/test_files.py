@@ -149,6 +149,7 @@ def test_a_loop_equals_plain_python(project: Project, tmp_path: Path, name: str,
     [
         ("os.path.exists('raw/scan.csv')", "raw/scan.csv"),
         ("[path for path in Path('raw').iterdir() if path.is_file()]", "raw/scan.csv"),
+        ("Path('raw/scan.csv').resolve().parent", "raw/scan.csv"),
         ("pd.read_csv('raw/scan.csv')", "raw/scan.csv"),
         ("np.loadtxt('raw/scan.csv')", "raw/scan.csv"),
         ("try:\n    open('ignored/old.csv')\nexcept OSError:\n    pass", "ignored/old.csv"),
@@ -175,7 +176,9 @@ def test_private_files_follow_the_rules_of_servers(project: Project, cluster: Cl
 
 def test_a_library_can_replace_a_file_that_has_stayed_at_home(project: Project) -> None:
     project.write({"figures/line.png": "earlier", "figures/copy.json": "earlier"})
-    code = "import matplotlib.pyplot as plt\nplt.savefig(Path('figures/line.png').resolve())\nplt.close()\n"
+    code = (
+        "import matplotlib.pyplot as plt\nplt.savefig(Path('figures').resolve() / 'line.png')\nplt.close()\n"
+    )
     shown = project.run(f"%%remote\n{code}shutil.copy('settings.json', 'figures/copy.json')")
     assert "Your earlier versions stay in" in shown.text["stderr"]
     assert (project.folder / "figures/line.png").read_bytes().startswith(b"\x89PNG")
@@ -249,6 +252,7 @@ def test_the_sweep_of_the_readme_resumes_after_a_restart(project: Project) -> No
     listing = "files = sorted(glob.glob('data/*.csv'))"
     project.write({"data/run_1.csv": "Y\n1\n10\n"})
     project.run(listing)
+    project.run("%%remote\nPath('results/of_another_cell.txt').write_text('1')")
     sweep = example("%%remote --map --name")
     sweep = sweep.replace(
         "    means.append", "    data.to_csv(path.replace('data/', 'results/'))\n    means.append"

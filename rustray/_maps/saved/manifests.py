@@ -13,9 +13,10 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from rustray._base.errors import RustRayError
+from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.fingerprints.files.appended import lost_rows
 from rustray._runtime.fingerprints.files.run_files import Look, RunFiles, present_state
-from rustray._runtime.fingerprints.files.stamps import Folder, Stamps, Use
+from rustray._runtime.fingerprints.files.stamps import MISSING, Folder, Paths, Stamps, Use
 from rustray._runtime.fingerprints.files.verdicts import (
     SAME,
     Evidence,
@@ -103,6 +104,10 @@ class Manifests:
                 present = look(partial(present_state, entries=entries, folders=folders, hashed=hashed))
             except RustRayError as error:
                 return [Verdict(State.IN_DOUBT, f"the files cannot be checked ({error})")] * len(evidence)
+            existed = {
+                path for files in evidence for (_use, path), stamp in files.stamps.items() if stamp != MISSING
+            }
+            _add_files_at_home(present.stamps, existed.union(*(known.watched() for known in new.values())))
         for entry, stamp in present.stamps.items():
             if entry[0] is Use.APPENDED:  # the first size counts, because the new map appends too
                 self._appended.setdefault(entry, stamp)
@@ -156,3 +161,14 @@ class Manifests:
         changed = self._changed
         self._changed = {}
         return changed
+
+
+def _add_files_at_home(present: Stamps, existed: Collection[str]) -> None:
+    """Take the driver's own stamp for each file that tasks have seen, and that a worker's copy lacks now.
+
+    A copy does not get the ignored or untracked files that an earlier session has written. They are not lost.
+    """
+    missing = [entry for entry, stamp in present.items() if stamp == MISSING and entry[1] in existed]
+    relative = [(use, path) for use, path in missing if use is not Use.APPENDED and not path.startswith("/")]
+    if relative:
+        present |= Paths(working_directory(), is_copy=True).stamps(relative)

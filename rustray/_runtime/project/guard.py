@@ -33,10 +33,11 @@ from rustray._runtime.project.folders import NO_ROOM, OUTSIDE, PRIVATE, SECRET
 _LISTINGS = ("os.listdir", "os.scandir")
 _GLOBS = ("pathlib.Path.glob", "pathlib.Path.rglob")
 EVENTS = frozenset(("open", "sqlite3.connect", "os.mkdir", "os.rename", *_LISTINGS, *_GLOBS))
-TEST_EVENTS = ("os.stat", "os.access")
+TEST_EVENTS = ("os.stat", "os.access", "os.readlink")
 """These are not audit events: see `_integrations.file_events`."""
-_TESTS = frozenset("exists isfile is_file stat getsize getmtime getctime getatime".split())
-_OF_PATHS = re.compile(r"genericpath|pathlib\b")
+_TESTS = re.compile(r"exists|is_?file|stat|get(size|[mca]time)|resolve|(_join)?realpath")
+"""The real path of an unsent file would be the target of its broken link."""
+_OF_PATHS = re.compile(r"genericpath|posixpath|pathlib\b")
 _CALLS_TASKS = re.compile(r"rustray\.(_maps\.worker\.|_runtime\.worker\.(executor|time_limits))")
 """These modules call the user's function, which may be Python's own, as in `rustray.map(os.path.exists, paths)`."""
 _EXEMPT = re.compile(r"(_frozen_)?importlib|pkgutil|pkg_resources|rustray\.")
@@ -50,7 +51,7 @@ _SEARCHES = re.compile(
 def _is_users_test(frame: FrameType | None) -> bool:
     """Return whether the user's own code asks for a file, directly or through `os.path` or `pathlib`."""
     while frame is not None and _OF_PATHS.match(str(frame.f_globals.get("__name__"))):
-        if frame.f_code.co_name not in _TESTS:
+        if not _TESTS.fullmatch(frame.f_code.co_name):
             return False
         frame = frame.f_back
     if frame is None:

@@ -6,7 +6,6 @@ A scan runs in this process if the tasks use the same files. Otherwise it runs i
 from __future__ import annotations
 
 import functools
-import os
 from typing import Any
 
 from rustray._base.model.options import TaskOptions
@@ -18,8 +17,7 @@ from rustray._runtime.client.scheduling_classes import ClassEnvironment, schedul
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
 from rustray._runtime.fingerprints.files.run_files import Look
-from rustray._runtime.fingerprints.files.stamps import MISSING, Paths, Stamps, Use
-from rustray._runtime.fingerprints.files.verdicts import Present
+from rustray._runtime.fingerprints.files.stamps import Paths
 
 
 def works_in_copy(session: Session, options: TaskOptions) -> bool:
@@ -87,10 +85,7 @@ class RemoteAccess:
         return bool(ready)
 
     def result(self, started: ObjectRef, timeout: float | None) -> Any:
-        result = core.get(started, timeout=timeout)
-        if isinstance(result, Present) and not self._session.backend.is_native:
-            _add_outputs_at_home(result.stamps)
-        return result
+        return core.get(started, timeout=timeout)
 
 
 FileAccess = LocalAccess | RemoteAccess
@@ -113,14 +108,6 @@ def file_access(
     if session.backend.is_native and not is_copy:
         return LocalAccess(folder)
     return RemoteAccess(session, options, environment, changes, is_copy=is_copy)
-
-
-def _add_outputs_at_home(stamps: Stamps) -> None:
-    """An engine does not get the untracked outputs of an earlier session. But the driver has them, and runs this."""
-    paths = Paths(is_copy=True)
-    for (use, path), stamp in stamps.items():
-        if use is Use.WRITTEN and stamp == MISSING and not os.path.isabs(path):
-            stamps[use, path] = paths.stamp((use, path)).value
 
 
 def _look(look: Look, is_copy: bool) -> object:
