@@ -58,6 +58,9 @@ class Engine:
     name, runs_one_task, lend, event_address = "Test", False, None, None
     def is_connected(self): return True
     def task_threads(self): return 1
+    def this_node(self): return ""
+    def is_present(self, program): return True
+    def ask(self, program, request): return pickle.dumps(None)
 
 code, request = pickle.load(sys.stdin.buffer)
 pickle.dump(run_task(Engine, code, request), sys.__stdout__.buffer)

@@ -56,9 +56,9 @@ def _is_users_test(frame: FrameType | None) -> bool:
         frame = frame.f_back
     if frame is None:
         return False
-    return is_own_file(frame.f_code.co_filename) or bool(
-        _CALLS_TASKS.match(str(frame.f_globals.get("__name__")))
-    )
+    module = str(frame.f_globals.get("__name__"))
+    file = frame.f_code.co_filename
+    return bool(_CALLS_TASKS.match(module)) or (is_own_file(file) and not is_installed(module, file))
 
 
 def is_users_frame(caller: FrameType | None) -> bool:
