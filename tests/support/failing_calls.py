@@ -49,7 +49,7 @@ def _failing_at(place: str) -> Iterator[None]:
     try:
         yield
     except (MapError, ValueError) as error:
-        if f"planned {place}" not in str(error):
+        if f"planned {place}" not in f"{error} {error.__cause__}":
             raise
     else:
         assert not place, f"No error at {place}"

@@ -15,7 +15,6 @@ from typing import Any
 from rustray._base.errors.short_values import named
 from rustray._base.errors.sources import as_imported
 from rustray._base.errors.task_error import Section, SourceLine, is_own_file, is_rustray_file
-from rustray._base.text.hidden_names import with_user_variables
 
 # Of a longer stack, only these frames are shown.
 FIRST_FRAMES = 20
@@ -23,7 +22,10 @@ LAST_FRAMES = 30
 MAX_CHARACTERS = 100_000  # a message may contain a whole data set
 MAX_VARIABLES = 20
 ENDED_GLOBALS = "_rustray_globals"
-"""An attribute of an exception, with global variables that were reset after the failure and a copy of their values."""
+"""An attribute of an exception, with global variables that were reset after the failure, and two copies of them.
+
+The first copy is for the frames of functions, and the second for the frame of the cell.
+"""
 _CAUSE = "\n\nThe above exception was the direct cause of the following exception:\n"
 _CONTEXT = "\n\nDuring handling of the above exception, another exception occurred:\n"
 
@@ -47,7 +49,7 @@ def _is_shown(file: str) -> bool:
 
 def failed_frames(error: BaseException) -> list[FailedFrame]:
     """Return the frames of the user's code and its libraries. The outermost frame comes first."""
-    space, values = vars(error).pop(ENDED_GLOBALS, (None, None))
+    space, values, of_cell = vars(error).pop(ENDED_GLOBALS, (None, None, None))
     shown = [
         entry for entry in traceback.walk_tb(error.__traceback__) if _is_shown(entry[0].f_code.co_filename)
     ]
@@ -57,7 +59,7 @@ def failed_frames(error: BaseException) -> list[FailedFrame]:
         outer = values if frame.f_globals is space else frame.f_globals
         inner = outer if frame.f_locals is frame.f_globals else dict(frame.f_locals)
         if inner is values:
-            inner = with_user_variables(inner)
+            inner = of_cell
         frames.append(FailedFrame(frame.f_code, line or 0, frame.f_lasti, outer, inner))
     return frames
 
