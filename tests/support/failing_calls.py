@@ -26,9 +26,10 @@ def solve(x):
 _RESULTS = "ys, pairs, seen, text, total, product, table, groups, counts, grid, bins, df, column, end"
 
 
-def visit(folder: str, place: str) -> None:
-    """Log a place, or fail there. Resume must see neither the plan of the failures nor the log."""
+def visit(name: str, place: str) -> None:
+    """Log a place, or fail there. Resume must not see these files, so the code has only the `name` of their folder."""
     with unobserved():
+        folder = Path(tempfile.gettempdir(), name)
         if Path(folder, "plan").read_text() == place:
             raise ValueError(f"planned {place}")
         with open(Path(folder, "log"), "a") as log:
@@ -38,7 +39,7 @@ def visit(folder: str, place: str) -> None:
 def _function(seed: int, folder: str) -> str:
     first_line = "    y = solve(x)\n"
     body = random_loop(seed).replace(
-        first_line, f"    visit({folder!r}, f'{{k}} {{i}}')\n    y = solve(x + k)\n", 1
+        first_line, f"    visit({Path(folder).name!r}, f'{{k}} {{i}}')\n    y = solve(x + k)\n", 1
     )
     return "def run(k):\n" + textwrap.indent(f"{body}\nreturn {_RESULTS}", "    ")
 
@@ -60,7 +61,7 @@ def _check(shell: Any, seed: int, folder: str) -> None:
     plan, log = Path(folder, "plan"), Path(folder, "log")
     source = _SETUP + _function(seed, folder)
     exec(compile(source, shell.compile.cache(source), "exec", dont_inherit=True), shell.user_ns)
-    cell = f"first = run(1)\nsecond = run(2)\nvisit({folder!r}, 'end')"
+    cell = f"first = run(1)\nsecond = run(2)\nvisit({Path(folder).name!r}, 'end')"
     compared = "first", "second", "x", "y", "ys", "total"
     plan.write_text("")
     exec(cell, shell.user_ns)
