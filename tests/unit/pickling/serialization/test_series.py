@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copyreg
+import functools
 import gc
 import pickle
 import weakref
@@ -19,11 +20,12 @@ from rustray._base.errors import SerializationError
 from rustray._pickling.serialization import (
     deregister_serializer,
     deserialize,
+    nans,
     pickler,
     register_serializer,
     serialize,
 )
-from rustray._pickling.serialization.pickler import ByValuePickler, Series
+from rustray._pickling.serialization.pickler import ByValuePickler, Series, dumps
 from tests.support.pickling import run_program
 
 RECORDS = """
@@ -62,6 +64,13 @@ def test_a_later_value_needs_no_decision_about_its_classes(decisions: list[objec
     assert decisions == [np.dtype("i2")]  # each dtype has a class of its own
 
 
+class NanPickler(ByValuePickler):
+    """A series also keeps the `np.nan` of a table."""
+
+    def reducer_override(self, value: object) -> object:
+        return nans.reduce_holder(value) or super().reducer_override(value)
+
+
 def test_each_pickle_has_the_same_bytes_as_without_a_series() -> None:
     """Resume knows the inputs of an iterator by the hashes of these bytes."""
     table = pd.DataFrame({"day": pd.date_range("2020-01-01", periods=2), "name": ["a", "b"]})
@@ -78,7 +87,8 @@ def test_each_pickle_has_the_same_bytes_as_without_a_series() -> None:
     serialize(values)
     series = Series()
     for value in values * 2:
-        assert serialize(value, dumps=series.dumps).pickle == serialize(value).pickle
+        expected = serialize(value, dumps=functools.partial(dumps, pickler=NanPickler))
+        assert serialize(value, dumps=series.dumps).pickle == expected.pickle
 
 
 def test_numpy_numbers_keep_their_class_and_their_bits() -> None:
