@@ -239,6 +239,27 @@ _FAMILIES = [
     zs.append(len(items))
     y = solve(items[i - 1]['v'])
     """,
+    """
+    params['a'] = x; params['c'] = r; y = scaled()
+    params['a'] = x; params['c'] = u; y = solve(params['c'])
+    sim.rate = u; y = solve(sim.rate)
+    kept.append((params, sim, y))
+    if y > best: best, winner = y, str(params)
+    r.append(y); u *= 2
+    w = sim.rate; w *= best
+    zs.append(solve(params['b']) + y)
+    """,
+    """
+    xs[i] = solve(xs[i])
+    xs[i] += y; y = solve(xs[i])
+    runs[i] = {'v': r, 'old': runs[i]}
+    runs[i]['v'].append(solve(runs[i]['v']))
+    kept.append(runs[i])
+    e[i] = u; e[i] *= solve(e[i])
+    grid[i, 1:] *= solve(grid[i])
+    kept.append(grid[i, 2]); r.append(y)
+    if y > best: best, winner = y, runs[i]['v']
+    """,
 ]
 _TABLE_FAMILIES = [
     """

@@ -1,11 +1,11 @@
-"""The global variables of a loop in a comprehension or a function. Each contains the name that messages show."""
+"""The global variables that the compiler adds to a loop. Each contains the name that messages show for it."""
 
 from __future__ import annotations
 
 import re
 
 UNNAMED = "the comprehension"
-_HIDDEN = re.compile(r"\b__cell_(input|list|set|dict)_(\w*)__\b")
+_HIDDEN = re.compile(r"\b__cell_(input|list|set|dict|columns|item)_(\w*)__\b")
 LOCAL_PREFIX = "local__"
 """A name that begins with "__" would belong to the runtime, and no guard would watch it."""
 _LOCAL = re.compile(rf"\b{LOCAL_PREFIX}(?=\w)")
@@ -25,6 +25,19 @@ def with_user_variables(space: dict[str, object]) -> dict[str, object]:
 
 def input_name(variable: str) -> str:
     return f"__cell_input_{variable}__"
+
+
+def columns_name(table: str) -> str:
+    return f"__cell_columns_{table}__"
+
+
+def item_name(variable: str) -> str:
+    return f"__cell_item_{variable}__"
+
+
+def variable_in(hidden: str) -> str:
+    """Return the variable for which `columns_name` or `item_name` has made a name. Any other name stays."""
+    return _HIDDEN.sub(r"\2", hidden)
 
 
 def result_name(kind: type, target: str) -> str:

@@ -70,7 +70,7 @@ class Cell(NamedTuple):
             settings=read_settings(),
             depends_on=options.dependencies(spreads=False),
             ignore=options.ignore,
-            unread=Unread(cell.space, cell.own),
+            unread=Unread(cell.space, cell.own, cell.stand_ins),
         )
         return Work(
             subject=subject,

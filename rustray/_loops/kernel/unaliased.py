@@ -49,6 +49,14 @@ def new_variables(loop: Loop, space: dict[str, Any]) -> frozenset[str]:
     return frozenset(data) | _new_files(loop, space) | bars
 
 
+def unshared_variables(loop: Loop, space: dict[str, Any]) -> frozenset[str]:
+    """Return the variables of the body whose objects have no other reference. Call this as early as `new_variables`."""
+    names = sorted({name.id for name in names_in(*loop.statement.body)} & space.keys())
+    (without_holder,) = _references([object()])
+    counts = _references([space[name] for name in names])
+    return frozenset(name for name, count in zip(names, counts, strict=True) if count == without_holder + 1)
+
+
 def empty_containers(space: Mapping[str, object], names: Iterable[str]) -> dict[str, str]:
     """Return "list" or "dict" for each of these variables that is an empty one."""
     return {

@@ -70,7 +70,8 @@ def test_an_input_that_occurs_twice_is_changed_as_a_copy() -> None:
 @pytest.mark.parametrize(("start", "write"), [("[]", "a.append(i / 2)"), ("np.zeros(3)", "a[i] = i / 2")])
 def test_a_stored_item_gets_a_variable(start: str, write: str) -> None:
     setup = f"a, out = {start}, []"
-    loop = "for i in range(3):\n    {}\n    out.append(work({}))"
+    # With the inputs of a generator, an array cannot be sliced.
+    loop = "for i in (n for n in range(3)):\n    {}\n    out.append(work({}))"
     cell = loop.format(write, "a[i]")
     message = refusal_of(cell, setup)
     assert "changes of `a` in line 3" in message and "copy" not in message
@@ -80,7 +81,7 @@ def test_a_stored_item_gets_a_variable(start: str, write: str) -> None:
 
 def test_the_variable_for_an_item_needs_the_type_of_its_array() -> None:
     assert "to int32" in refusal_of(
-        "for i in range(3):\n    a[i] = i / 2\n    work(a[i])", "a = np.zeros(3, 'i4')"
+        "for i in (n for n in range(3)):\n    a[i] = i / 2\n    work(a[i])", "a = np.zeros(3, 'i4')"
     )
 
 
@@ -92,7 +93,7 @@ def test_an_earlier_item_gets_neither_a_variable_nor_an_empty_copy() -> None:
 def test_the_first_cause_of_a_chain_is_named() -> None:
     setup = "import zlib\nwidths, sums, out = np.zeros(3), np.zeros(3), []"
     cell = """
-        for k in range(3):
+        for k in (n for n in range(3)):
             weights = np.zeros(3)
             for j in range(3):
                 weights[j] = j + k
@@ -144,7 +145,7 @@ def test_a_filled_defaultdict_is_not_taken_for_a_lookup() -> None:
 @pytest.mark.parametrize(
     "cell",
     [
-        "for x in 1, 2:\n    a.rate = x\n    b.rate = a.forecast()\n    out.append(work(b.rate))",
+        "for x in 1, 2:\n    if x: a.rate = x\n    if x: b.rate = a.forecast()\n    out.append(work(b.rate))",
         "for x in 1, 2: out.append(work(tune(a, x) + tune(b, x)))",
     ],
 )

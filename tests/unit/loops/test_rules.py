@@ -141,7 +141,7 @@ def rate_of_tank():
 @pytest.mark.parametrize(
     "cell",
     [
-        "for x in (1, 2, 3):\n    tank.rate = x\n    out.append(tank.forecast())",
+        "for x in (1, 2, 3):\n    if x: tank.rate = x\n    out.append(tank.forecast())",
         "for x in (1, 2, 3): out.append(tune(tank, x))",
         "for x in (1, 2, 3):\n    tank = copy.deepcopy(tank)\n    out.append(tune(tank, x))",
         "for x, tank in enumerate([tanks[0]] * 2): out.append(tune(tank, x))",

@@ -76,10 +76,14 @@ class _Body:
 
 
 class Unread(NamedTuple):
-    """Global variables of the notebook whose present values no element sees, because each one assigns its own."""
+    """Global variables of the notebook whose present values no element sees, because each one assigns its own.
+
+    If this holds only for some entries of an object, `stand_ins` has a copy without their values, by the object's id.
+    """
 
     space: dict[str, Any]
     names: frozenset[str]
+    stand_ins: Mapping[int, object] = {}
 
 
 class PartHasher(ValueHasher):
@@ -127,7 +131,7 @@ class PartHasher(ValueHasher):
         self._large: list[LargePackage] = []
         self._bindings = Bindings(skips=self._is_large)
         self._unread = unread or Unread({}, frozenset())
-        self._bindings.hide(*self._unread)
+        self._bindings.hide(self._unread.space, self._unread.names)
         self._bound = 0
 
     def add(self, title: str, value: object, identity: Hashable = None, is_code: bool = False) -> str:
@@ -164,7 +168,11 @@ class PartHasher(ValueHasher):
                 value = value.cell_contents
         is_wrapper = callable(value) and "__wrapped__" in dict_of(value)
         is_imported = any(package.path_of(value) for package in self._large)
-        if is_wrapper or is_imported or (split := self._split(value)) is None:
+        if (
+            is_wrapper
+            or is_imported
+            or (split := self._split(self._unread.stand_ins.get(id(value), value))) is None
+        ):
             return self._add(value)
         rest, groups = split
         self.cached_properties.update(f"{name}.{key}" for key in _cached_properties(type(value)))
@@ -304,6 +312,7 @@ class PartHasher(ValueHasher):
         )
 
     def _add_object(self, value: Any, kind: type) -> None:
+        value = self._unread.stand_ins.get(id(value), value)
         if kind is _Body:
             value.add(self, *value.arguments)
         elif paths := [path for package in self._large if (path := package.path_of(value))]:

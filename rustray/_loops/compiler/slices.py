@@ -1,0 +1,204 @@
+"""Proves that each iteration uses only its own item of a variable, as in `xs[i] = f(xs[i])`: a *sliced variable*.
+
+A hidden variable of the `for` line then replaces the item, and the rules for inputs apply to it.
+
+- For a list or a dict, it has the item itself. `xs[i] = y` becomes `item = y`, and the simple write `xs[i] = item`.
+- For an array, it has the view `a[i:i + 1]`. So an assignment converts its value, and `a[i]` is a view or a number.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from numbers import Integral
+from typing import Any, NamedTuple
+
+from rustray._base.text.hidden_names import item_name
+from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.uses import find_uses
+from rustray._integrations import class_name
+from rustray._loops.compiler.effects import Effects
+from rustray._loops.compiler.reach import Reach
+from rustray._loops.compiler.syntax import replaced
+
+AllInputs = Callable[[], Sequence[Mapping[str, object]] | None]
+"""Returns the variables of the `for` line for each input, or None if the inputs cannot be read ahead."""
+
+
+class Sliced(NamedTuple):
+    """The new body, and the `items` for all inputs. They are None if each iteration assigns its item first."""
+
+    statements: list[ast.stmt]
+    items: list[object] | None
+
+
+def prove_sliced(name: str, effects: Effects, all_inputs: AllInputs) -> Sliced | None:
+    scope = effects.scope
+    value = scope.outside[name]
+    is_array = class_name(type(value)) == "numpy.ndarray"
+    if not (is_array or type(value) in (list, dict, defaultdict, OrderedDict)):
+        return None
+    nodes = list(top_level(scope.statements))
+    uses = [node for node in nodes if isinstance(node, ast.Subscript) and _is_name(node.value, name)]
+    # This also finds the variables of comprehensions, which may hide an index or the variable.
+    assigned = {
+        node.id for node in nodes if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)
+    }
+    indexes = set(scope.targets) - assigned - scope.uses.binds
+    of_writes = {write.root for write in effects.writes.values()}
+    if name in assigned or of_writes.issuperset(use.value for use in uses):  # simple writes need no proof
+        return None
+    reach = Reach(scope, name, [value])
+    if reach.is_used_by(*replaced(scope.statements, [(use.value, ast.Constant(None)) for use in uses])):
+        return None
+    prove = _of_array if is_array else _of_container
+    sliced = prove(_Uses(name, value, uses, indexes), scope.statements, all_inputs)
+    return None if sliced is None or reach.is_in_module_or_class() else sliced
+
+
+class _Uses(NamedTuple):
+    """All `nodes` that use the variable `name`. The `indexes` are the variables that are fixed in an iteration."""
+
+    name: str
+    value: Any
+    nodes: list[ast.Subscript]
+    indexes: set[str]
+
+    def item(self, node: ast.Subscript, context: ast.expr_context) -> ast.Name:
+        return ast.copy_location(ast.Name(item_name(self.name), context), node)
+
+    def index_in(self, node: ast.expr) -> str:
+        return node.id if isinstance(node, ast.Name) and node.id in self.indexes else ""
+
+
+def _is_name(node: ast.expr, name: str) -> bool:
+    return isinstance(node, ast.Name) and node.id == name
+
+
+def _parts(key: ast.expr) -> list[ast.expr]:
+    return key.elts if isinstance(key, ast.Tuple) else [key]
+
+
+def _position(index: Any, length: int) -> int | None:
+    """Return the same number for both names of an item, such as 3 and -1. Return None if the index names no item."""
+    is_number = isinstance(index, Integral) and not isinstance(index, bool)
+    return int(index) % length if is_number and -length <= index < length else None
+
+
+# -- lists and dicts ---------------------------------------------------------------------------------------
+
+
+def _of_container(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs) -> Sliced | None:
+    key = uses.nodes[0].slice
+    names = list(map(uses.index_in, _parts(key)))
+    if not (names and all(names)) or any(ast.dump(node.slice) != ast.dump(key) for node in uses.nodes):
+        return None
+    rewriter = _ItemRewriter(uses)
+    body = rewriter.visit(replaced(ast.Module(statements, []), [])).body
+    if rewriter.has_other_change:
+        return None
+    if not any(use.name == item_name(uses.name) for use in find_uses(body).inputs):
+        return (
+            Sliced(body, None) if isinstance(uses.value, dict) or _are_positions(names, all_inputs) else None
+        )
+    if (inputs := all_inputs()) is None:
+        return None
+    keys: list[Any] = [tuple(variables[name] for name in names) for variables in inputs]
+    if not isinstance(key, ast.Tuple):
+        keys = [parts[0] for parts in keys]
+    container = uses.value
+    if isinstance(container, list):
+        keys = [_position(index, len(container)) for index in keys]
+    try:
+        exist = None not in keys if isinstance(container, list) else all(each in container for each in keys)
+    except TypeError:  # the iteration fails with this error
+        return None
+    if not exist or len(set(keys)) < len(keys):
+        return None
+    return Sliced(body, [container[each] for each in keys])
+
+
+def _are_positions(names: list[str], all_inputs: AllInputs) -> bool:
+    """An input may also be a `slice`. Its assignment stores the items of the value, and not the value."""
+    inputs = all_inputs()
+    return inputs is not None and all(isinstance(variables[names[0]], Integral) for variables in inputs)
+
+
+class _ItemRewriter(ast.NodeTransformer):
+    """`has_other_change` is true if a statement such as `del` or `for` has the item as its target."""
+
+    def __init__(self, uses: _Uses) -> None:
+        self._uses = uses
+        self.has_other_change = False
+
+    def _is_item(self, node: ast.expr) -> bool:
+        return isinstance(node, ast.Subscript) and _is_name(node.value, self._uses.name)
+
+    def visit_Subscript(self, node: ast.Subscript) -> ast.AST:
+        if not self._is_item(node):
+            return self.generic_visit(node)
+        self.has_other_change |= not isinstance(node.ctx, ast.Load)
+        return self._uses.item(node, node.ctx)
+
+    def visit_Assign(self, node: ast.Assign | ast.AugAssign) -> ast.AST | list[ast.stmt]:
+        target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+        if not (isinstance(target, ast.Subscript) and self._is_item(target)):
+            return self.generic_visit(node)
+        assignment = self.generic_visit(replaced(node, [(target, self._uses.item(target, ast.Store()))]))
+        assert isinstance(assignment, ast.stmt)
+        return [
+            assignment,
+            ast.copy_location(ast.Assign([target], self._uses.item(target, ast.Load())), node),
+        ]
+
+    visit_AugAssign = visit_Assign
+
+    def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
+        return node  # it can only have its own variable of this name
+
+    visit_AsyncFunctionDef = visit_ClassDef = visit_Lambda = visit_FunctionDef
+
+
+# -- arrays ------------------------------------------------------------------------------------------------
+
+
+def _of_array(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs) -> Sliced | None:
+    array = uses.value
+    axes = dict(set.intersection(*(set(_indexed_axes(node, uses).items()) for node in uses.nodes)))
+    if not axes or max(axes) >= array.ndim or not array.flags.writeable or (inputs := all_inputs()) is None:
+        return None
+    # An index before a sliced axis must be a number too, or it could stand for several axes.
+    others = {
+        name for node in uses.nodes for axis, name in _indexed_axes(node, uses).items() if axis < max(axes)
+    }
+    if not all(isinstance(variables[name], Integral) for variables in inputs for name in others):
+        return None
+    views = {}
+    for variables in inputs:
+        key = [slice(None)] * array.ndim
+        for axis, name in axes.items():
+            if (position := _position(variables[name], array.shape[axis])) is None:
+                return None
+            key[axis] = slice(position, position + 1)
+        views[tuple(part.start for part in key)] = array[tuple(key)]
+    if len(views) < len(inputs):
+        return None
+    replacements: list[tuple[ast.expr, ast.expr]] = []
+    for node in uses.nodes:
+        replacements.append((node.value, uses.item(node, ast.Load())))
+        replacements += [
+            (_parts(node.slice)[axis], ast.copy_location(ast.Constant(0), node)) for axis in axes
+        ]
+    return Sliced(replaced(statements, replacements), list(views.values()))
+
+
+def _indexed_axes(node: ast.Subscript, uses: _Uses) -> dict[int, str]:
+    """Return {1: "j"} for `a[:, j]`. After any other index, such as a mask, the axis of a position is not known."""
+    axes = {}
+    for axis, part in enumerate(_parts(node.slice)):
+        if name := uses.index_in(part):
+            axes[axis] = name
+        elif not isinstance(part, ast.Slice):
+            break
+    return axes
