@@ -207,7 +207,8 @@ class WatchedInput:
             before = self.inventory.contents[id(value)]
             change = _difference(value, before, contents_of(value))
             # Reading a `cached_property` changes nothing that other inputs could notice.
-            filled = cache_attributes(type(value)).difference(before.attributes) if change.attributes else ()
+            kind: Any = type(value)
+            filled = cache_attributes(kind).difference(before.attributes) if change.attributes else ()
             if change.items is not None or change.attributes.keys() - filled or change.removed:
                 yield change
 
