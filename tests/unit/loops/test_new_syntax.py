@@ -54,7 +54,7 @@ def test_a_refusal_names_the_asynchronous_part(cell: str, reason: str) -> None:
         ("for x in xs: await f(x)", False),
         ("ys = [await f(x) for x in xs]", False),
         ("async def f(x): await g(x)\nfor x in xs: await f(x)", False),
-        ("await save()", False),
+        ("results = scan(await load())", True),
     ],
 )
 def test_only_a_cell_that_awaits_around_its_loop_needs_the_event_loop(cell: str, expected: bool) -> None:
