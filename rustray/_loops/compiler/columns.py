@@ -12,6 +12,7 @@ from rustray._base.text.hidden_names import columns_name
 from rustray._integrations import class_name
 from rustray._integrations.registry import integration
 from rustray._loops.compiler.effects import Effects
+from rustray._loops.compiler.reach import Reach
 from rustray._loops.compiler.syntax import chain_of, replaced, root_of
 
 _DATA_FRAME = "pandas.DataFrame", "pandas.core.frame.DataFrame"
@@ -62,7 +63,10 @@ def prove_columns(name: str, effects: Effects) -> ReadColumns | None:
     roots = [access.root for access in reads]
     changes_read = any(chain_of(part)[0] in roots for part in effects.changes(*statements) if root_of(part))
     others = replaced(statements, [(access.root, ast.Constant(None)) for access in (*reads, *writes)])
-    if changes_read or name in effects.used_by(*others):
+    # The replay could not notice a view such as `df["y"].values`. With copy-on-write, the columns that the workers get
+    # make the table copy its memory before the first write.
+    memory = [table[label].to_numpy() for label in written if label in table.columns]
+    if changes_read or Reach(effects.scope, name, [table, *memory]).is_used_by(*others):
         return None
     return ReadColumns(name, read, roots)
 

@@ -98,6 +98,16 @@ def test_a_function_keeps_the_scopes_of_python(body: str) -> None:
     assert parallel_calls(function(body), "out = f([3, 1, 2])") == ["f"]
 
 
+@pytest.mark.parametrize("inputs", ["range(2)", "once([0, 1])"])
+def test_a_function_fits_its_estimator_anew(inputs: str) -> None:
+    body = (
+        "from sklearn.linear_model import Ridge\nmodel, scores = Ridge(), []\n"
+        f"for k in {inputs}:\n    model.fit(xs[k:], xs[k:, 0])\n    scores.append(model.score(xs, xs[:, 0]))\n"
+        "return scores, model.coef_"
+    )
+    assert parallel_calls(function(body), "out = f(np.eye(4))") == ["f"]
+
+
 def test_a_parameter_has_a_start_value() -> None:
     source = """
     def f(xs, last, ys):

@@ -101,6 +101,7 @@ def test_an_ordered_line_reads_the_real_table() -> None:
         ("", "df['old']"),
         ("column = 'old'", "df[column]"),
         ("", "df.loc[i].iloc[3] + df.loc[i, 'x']"),
+        ("view = df['old'].values", "view[i - 1] + df['x']"),
         ("other = df", "other['old'] + df['x']"),
         ("def total(): return df.old.sum()", "total() + df['x']"),
         ("", "df.loc[lambda table: table.old == 0, 'x']"),
