@@ -150,7 +150,7 @@ def test_a_shutdown_stops_background_work(tmp_path: Path) -> None:
         notebook.run(OPEN)
         gate = notebook.make_gate(tmp_path / "gate")
         notebook.run("%%remote -b --name training\ngate.wait()")
-        magic = "%%remote --map -o sweep --resume"
+        magic = "%%remote --map -o sweep --name sweep --resume"
         shown = notebook.run(f"{magic} -b\nfor n in range(3): n and gate.wait()")
         gate.wait_for_waiters(3)
         notebook.wait_until(lambda: "1 of 3 done" in shown.card)
