@@ -37,9 +37,10 @@ def _unwritten(plan: LoopPlan, kept: Collection[str]) -> set[str]:
     return own.difference(kept, plan.body.written_names)
 
 
-def lastprivate_names(plan: LoopPlan, *, kept: Collection[str]) -> frozenset[str]:
-    """Return the variables that the last iteration sends. The kernel has the unchanged inputs itself."""
-    changed = _unwritten(plan, kept) & (plan.code.binds | plan.code.targets.edited)
+def lastprivate_names(plan: LoopPlan, inputs: LoopInputs, *, kept: Collection[str]) -> frozenset[str]:
+    """Return the variables that the last iteration sends. The kernel has the inputs and their changes itself."""
+    edited = set(plan.code.targets.edited).difference(inputs.rules.watched)
+    changed = _unwritten(plan, kept) & (plan.code.binds | edited)
     imported = {entry.name for entry in plan.code.targets.imports}  # the functions in the results need them
     return frozenset(changed | imported)
 
@@ -49,7 +50,7 @@ def leave_variables(
 ) -> None:
     """Give the variables of the `for` line the last input, and remove the other variables of the run `name`."""
     unwritten = _unwritten(plan, kept)
-    unchanged = unwritten - lastprivate_names(plan, kept=kept)
+    unchanged = unwritten - lastprivate_names(plan, inputs, kept=kept)
     last_input = {
         variable: value
         for variable, value in inputs.target.bound(inputs.last).items()

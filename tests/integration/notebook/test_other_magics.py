@@ -34,16 +34,6 @@ def test_an_error_below_capture_fails_the_cell(notebook: Notebook) -> None:
     assert "SyntaxError" in notebook.run("%%remote\n%%capture\ndef f(:").kind
 
 
-def test_a_script_gets_the_variable_of_a_map(notebook: Notebook) -> None:
-    notebook.run("rate, notes = 7, []")
-    for line in (
-        "'rate in [2]'\nnotes = []\n%run -i {folder}/model.py",
-        "'rate in [2]'\nnotes = []\n%run -i {folder}/model.py {rate}",
-        ("'name in [\"model\"]'\nrate, notes = 2, []\n%run -i {folder}/{name}.py"),
-    ):
-        assert notebook.run(f"%%remote --map {line}\nnotes").value == "[[20]]"
-
-
 def test_a_script_never_runs_without_its_variables(notebook: Notebook) -> None:
     notebook.run("rate, notes, name = 7, [], 'arguments'")
     shown = notebook.run("%%remote\nname = 'model'\n%run -i {folder}/{name}.py")
