@@ -39,7 +39,7 @@ class _Access(NamedTuple):
 
 
 def prove_columns(name: str, effects: Effects) -> ReadColumns | None:
-    table = effects.scope.outside[name]
+    table: Any = effects.scope.outside[name]
     if class_name(type(table)) not in _DATA_FRAME:
         return None
     statements = effects.scope.statements
