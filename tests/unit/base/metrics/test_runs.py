@@ -37,7 +37,7 @@ def test_a_report_without_details_keeps_the_earlier_ones():
 
 def test_other_heads_get_all_runs_in_small_messages():
     leader = History()
-    details = RunDetails([], "x" * (SENT_CHARS // 2), [])
+    details = RunDetails([], "x" * (SENT_CHARS // 2), [], running=[])
     leader.runs.add(entry(number, "failed", started=number, details=details) for number in range(10))
     # The second head starts when all changes have been sent.
     for follower in History(), History():
