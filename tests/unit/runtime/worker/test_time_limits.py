@@ -24,6 +24,12 @@ class Engine:
     def this_node(self):
         return "node"
 
+    def ask(self, program, request):
+        return cloudpickle.dumps(None)
+
+    def is_present(self, program):
+        return True
+
 def sleep():
     time.sleep(3600)
 
