@@ -38,8 +38,9 @@ class Value(NamedTuple):
     step: int
 
 
-def compute(folder: str, model: str, version: int, x: int, noise: float) -> tuple[object, ...]:
-    """Run an iteration. Resume must see neither the plan of its failures nor its log."""
+def compute(hidden_folder: str, model: str, version: int, x: int, noise: float) -> tuple[object, ...]:
+    """Run an iteration. Resume must see neither the plan of its failures nor its log, or it would refuse each run."""
+    folder = bytes.fromhex(hidden_folder).decode()
     with unobserved():
         plan = json.loads(Path(folder, "plan").read_text())
         if x in plan["failing"]:
@@ -74,13 +75,19 @@ class History:
         self._noise = self._random.choice(list(_NOISES))
         self._cells = [_Cell(f"{model}_{seed}") for model in ("ridge", "lasso")]
         self.steps: list[str] = []
+        self.has_kept_values = False
 
     def play(self) -> None:
         exec(_SEED, self._shell.user_ns)
-        for step in range(self._random.randint(3, 6)):
+        steps = self._random.randint(2, 5)
+        for step in range(steps):
             (cell,) = self._random.choices(self._cells, weights=[5, 1])
             self._change(cell)
-            self._run(cell, step, resumes=self._random.random() < (0.7 if step else 0.3))
+            resumes = self._random.random() < (0.6 if step else 0.3)
+            self._run(cell, step, resumes=resumes, may_fail=True)
+        # Only a run that succeeds shows which values it has kept.
+        exec(_SEED, self._shell.user_ns)
+        self._run(cell, steps, resumes=True, may_fail=False)
 
     def _change(self, cell: _Cell) -> None:
         choose = self._random
@@ -94,10 +101,11 @@ class History:
         others = [missing or following, following, shuffled, cell.todo + following[:1], cell.todo[:2]]
         cell.todo = choose.choice([cell.todo] * 5 + others[:1] + others)
 
-    def _run(self, cell: _Cell, step: int, *, resumes: bool) -> None:
+    def _run(self, cell: _Cell, step: int, *, resumes: bool, may_fail: bool) -> None:
         choose = self._random
-        failing = choose.sample(cell.todo, min(len(cell.todo), choose.choice([0, 1, 1, 2])))
-        hanging = choose.choice(cell.todo) if choose.random() < 0.1 else None
+        failures = choose.choice([0, 1, 1, 2]) if may_fail else 0
+        failing = choose.sample(cell.todo, min(len(cell.todo), failures))
+        hanging = choose.choice(cell.todo) if may_fail and choose.random() < 0.1 else None
         plan = {"step": step, "failing": failing, "hanging": hanging}
         self.steps.append(f"{cell.model} version {cell.version}, {cell.todo}, {resumes=}, {plan}")
         (self._folder / "plan").write_text(json.dumps(plan))
@@ -110,6 +118,8 @@ class History:
         cell.finished.update(value.x for value in computed)
         cell.chain += computed
         self._check(cell, scores or [])
+        if any(score.step < step for score in scores or []):
+            self.has_kept_values = True
         if scores is None:
             cell.saved.update(value.x for value in computed)
         elif cell.saved.issubset(cell.todo):
@@ -118,7 +128,8 @@ class History:
     def _execute(self, cell: _Cell, *, resumes: bool) -> list[Value] | None:
         space = self._shell.user_ns
         space["todo"] = cell.todo
-        arguments = f"{str(self._folder)!r}, {cell.model!r}, {cell.version}, x, {self._noise}"
+        hidden_folder = bytes(self._folder).hex()  # resume compares the files in a folder that the code names
+        arguments = f"{hidden_folder!r}, {cell.model!r}, {cell.version}, x, {self._noise}"
         exec(f"from {__name__} import compute\ndef {cell.model}(x): return compute({arguments})", space)
         options = f"--map {_NOISES[self._noise]} {'--resume' * resumes}"
         has_ended = threading.Event()
@@ -161,6 +172,7 @@ def play(shell: Any, seeds: range) -> list[str]:
     from IPython.utils.capture import capture_output
 
     faults = []
+    with_kept_values = 0
     for seed in seeds:
         with tempfile.TemporaryDirectory() as folder, capture_output():
             history = History(shell, seed, Path(folder))
@@ -168,6 +180,9 @@ def play(shell: Any, seeds: range) -> list[str]:
                 history.play()
             except AssertionError as error:
                 faults.append("\n    ".join([f"seed {seed}: {error}", *history.steps]))
+            with_kept_values += history.has_kept_values
+    if with_kept_values < len(seeds) / 5:
+        faults.append(f"Resume has kept values in only {with_kept_values} of {len(seeds)} histories.")
     return faults
 
 
