@@ -6,6 +6,7 @@ Its old fit is then scratch, and so are the parameters that each iteration sets.
 from __future__ import annotations
 
 import ast
+import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -46,7 +47,8 @@ def prove_refit(name: str, effects: Effects) -> ScratchProof | None:
     has_other_change = any(
         root_of(part) == name and part not in known for part in effects.changes(*scope.statements)
     )
-    parameters = tuple(dict.fromkeys(setting.key for each in settings.values() for setting in each))
+    all_settings = itertools.chain.from_iterable(settings.values())
+    parameters = tuple(dict.fromkeys(setting.key for setting in all_settings))
     if not fits or has_other_change or not _are_plain_parameters(model, parameters):
         return None
     refit = Refit(name, parameters, sklearn.unfitted_attributes(model))

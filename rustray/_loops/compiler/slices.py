@@ -110,11 +110,15 @@ def _of_container(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs
     container = uses.value
     if isinstance(container, list):
         keys = [_position(index, len(container)) for index in keys]
-    try:
-        exist = None not in keys if isinstance(container, list) else all(each in container for each in keys)
-    except TypeError:  # the iteration fails with this error
-        return None
-    if not exist or len(set(keys)) < len(keys):
+        if None in keys:
+            return None
+    else:
+        try:
+            if not all(each in container for each in keys):
+                return None
+        except TypeError:  # the iteration fails with this error
+            return None
+    if len(set(keys)) < len(keys):
         return None
     return Sliced(body, [container[each] for each in keys])
 

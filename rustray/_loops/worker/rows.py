@@ -121,13 +121,17 @@ def _items(form: Form, holes: Sequence[Any]) -> Iterable[Mapping[object, object]
         return [_columns(form.variable, keys, value)]
     if form.effect is not Effect.PAIRS:
         return (_columns(form.variable, keys, item) for item in value)
+    if isinstance(value, Mapping):
+        value = value.items()
+    return (_columns_of_pair(form.variable, keys, item) for item in value)
+
+
+def _columns_of_pair(variable: str, keys: Sequence[object], item: object) -> Mapping[object, object]:
+    if type(item) is tuple and len(item) == 2:
+        key, value = item
+        return _columns(variable, [*keys, key], value)
     # A set and a `Counter` also have `update`, and take single items.
-    return (
-        _columns(form.variable, [*keys, item[0]], item[1])
-        if type(item) is tuple and len(item) == 2
-        else _columns(form.variable, keys, item)
-        for item in (value.items() if isinstance(value, Mapping) else value)
-    )
+    return _columns(variable, keys, item)
 
 
 def has_items(form: Form, value: object) -> bool:
