@@ -70,6 +70,14 @@ def calls_in(*nodes: ast.AST) -> list[ast.Call]:
     return calls + [inner for call in calls for inner in calls_in(*magic_statements(call))]
 
 
+def timed_line(call: ast.Call) -> str:
+    """Return "x = f(y)" for the call that `%time x = f(y)` has become, and "" for any other call."""
+    match call:
+        case ast.Call(ast.Attribute(attr="run_line_magic"), [ast.Constant("time"), ast.Constant(str(line))]):
+            return line
+    return ""
+
+
 def whole_lines(*nodes: ast.AST) -> list[ast.Call]:
     """Return the calls whose values are not used."""
     values = []

@@ -62,6 +62,7 @@ def function(body: str) -> str:
         ("out = curve([k * 2 for k in range(3)])", 1),
         ("out = curve([1, 2])\nax = plt.gca()\nfor y in out:\n    ax.plot(np.cumsum(y))\n    ax.grid()", 1),
         ("out = curve([1, 2])\nfor y in out:\n    lines.append(solve(y))", 0),
+        ("%time out = curve([1, 2]); more = curve(out)\n%time last = len(more)", 2),
         ("curve = len\nout = curve([1, 2])", 0),
     ],
 )
