@@ -40,19 +40,26 @@ class CannotPutBack(Exception):
 
 @stable_name("ContentsChange")
 class ContentsChange(NamedTuple):
-    """New `keys` and `items` of a container, or None. New `attributes` of an object, and the `removed` ones."""
+    """New `keys` and `items` of a container, or None. New `attributes` of an object, and the `removed` ones.
+
+    The container had the `old_length` before. Its original may have another one, if the pickle of its holder leaves
+    out a log or a cache.
+    """
 
     target: Any
     keys: list[Any] | None
     items: list[Any] | None
     attributes: dict[str, Any]
     removed: Sequence[str]
+    old_length: int
 
     def apply(self) -> ContentsChange:
-        """Change the target without running the code of its class. Return the change that undoes this."""
+        """Change the target without running the code of its class. Return the undoing change. Raises CannotPutBack."""
         target = self.target
         before = contents_of(target)
         if self.items is not None:
+            if len(before.items) != self.old_length:
+                raise CannotPutBack(target)
             _fill(target, self.keys, self.items)
         slots = slots_of(type(target))
         for name in before.attributes.keys() & self.removed:
@@ -122,8 +129,8 @@ def _difference(value: object, before: Contents, after: Contents) -> ContentsCha
     }
     removed = sorted(old.keys() - after.attributes.keys())
     if after.has_items_of(before):
-        return ContentsChange(value, None, None, attributes, removed)
-    return ContentsChange(value, after.keys, after.items, attributes, removed)
+        return ContentsChange(value, None, None, attributes, removed, len(before.items))
+    return ContentsChange(value, after.keys, after.items, attributes, removed, len(before.items))
 
 
 def _watch_unseen(value: Any) -> Callable[[], bool] | None:

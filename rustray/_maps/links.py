@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import functools
 import uuid
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from io import BytesIO
 from typing import Any, NamedTuple
 
 from rustray._base.errors import SerializationError
 from rustray._base.model.atoms import ATOMS
+from rustray._base.system.modules import imported
 from rustray._integrations import class_name
+from rustray._integrations.registry import integration
 from rustray._maps.records import Item, decode, encode
 from rustray._pickling import serialization
 from rustray._pickling.serialization import nans
@@ -204,9 +206,12 @@ class Linker:
         numbers: dict[int, int] = {}
         linked: list[object] = []
         needed = set(map(id, keys))
+        views = _new_views(of_input, known=old) if changes and of_input else {}
 
-        def persistent_id(part: object) -> int | str | None:
+        def persistent_id(part: object) -> object:
             key = id(part)
+            if key in views:
+                return views[key]
             if (key in old or key in own) and has_identity(part):
                 if key not in numbers:
                     numbers[key] = len(linked)
@@ -259,6 +264,15 @@ class Linker:
         copies = Copies(list(parts), uuid.uuid4().hex, item)
         self._sent[key] = copies if item.size < INLINE_LIMIT else copies._replace(item=None)
         return copies
+
+
+def _new_views(of_input: Inventory, known: Container[int]) -> Mapping[int, object]:
+    """Return the views that an iteration has stored in its input, of the arrays in this input."""
+    if not imported("numpy"):
+        return {}
+    found = objects_in(of_input.roots.values(), known)
+    own = [part for key, part in found.items() if key not in known]
+    return integration("numpy_views").new_views(own, old=of_input.objects)  # type: ignore[no-any-return]
 
 
 def _all_in(keys: Collection[int], objects: Mapping[int, object]) -> bool:

@@ -103,6 +103,8 @@ _OBJECT_LINES = """
     item['body'] = body
     item['w'] *= y
     item['v'] = body.log
+    item['head'] = item['w'][:1]
+    item['x'] = np.full(3, y); body.tail = item['x'][::-2]
     r.append(body.log)
     r.append(places[i % 2].parts)
     y += weights.get(body, 0)
@@ -121,7 +123,10 @@ _OBJECT_LINES = """
     if body.k + y > best: best, winner = y, body
     if winner is not None: zs.append(len(winner.log))
 """
-_OBJECT_END = "same = sharing(bodies, items, places, config, first_log, kept, d, groups, winner)"
+_OBJECT_END = """
+same = sharing(bodies, items, places, config, first_log, kept, d, groups, winner)
+items[1].get('x', items[1]['w']).fill(9)
+"""
 _TABLE_HEADS = [
     "for i, (x, station) in enumerate(zip(xs, stations * 3)):",
     "for i, x, station in ((k, xs[k], stations[k % 2]) for k in range(5)):",

@@ -161,6 +161,16 @@ EQUAL = {
         "for m in models: out.append(m.predict(X).tolist())",
         "out",
     ),
+    "new_view_of_an_old_array": (
+        "for s in sims: s.state = X.T.copy('K')",
+        "for s in sims:\n    s.state += slow(s.k)\n    s.head = s.state[1:, ::-2]\n    out.append(s.head)",
+        "sims[1].state.fill(7), sims[1].head.tolist(), sims[0].head.tolist(), out[1] is sims[1].head",
+    ),
+    "new_view_of_a_new_array": (
+        "",
+        "for s in sims:\n    s.days = np.arange(4).astype('M8[D]') + s.run().k\n    s.last = s.days[2:]",
+        "sims[1].days.fill('2027-01-01'), sims[1].last.tolist(), sims[0].last.tolist()",
+    ),
     "library_cache": (
         "import scipy.interpolate\ncurve = scipy.interpolate.CubicSpline([0, 1, 2], [1, 3, 2])",
         "for f in curve, curve: out.append(float(f(0.5)))",
@@ -222,6 +232,11 @@ REFUSED = {
         "",
         "for s in sims:\n    if len(out) < 2: out.append(str((s.history, len(out))))\n    s.run()",
         "changes afterwards",
+    ),
+    "log_that_the_pickle_leaves_out": (
+        "Sim.__getstate__ = lambda self: {**vars(self), 'history': []}\nsims[1].run()",
+        "for s in sims: s.run()",
+        "cannot put",
     ),
     "compiled_state": (
         "files = [io.StringIO()]",
