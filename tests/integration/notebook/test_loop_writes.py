@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.hostile_loops import hostile_loop, setup_and_start
 from tests.support.loops import assert_equal_variables, run_fresh, variables
-from tests.support.notebook import Notebook
+from tests.support.notebook import OPEN, PATIENT, Notebook
 
 SETUP = """
 import os, signal, sqlite3, time
@@ -222,11 +222,14 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
     trap, first_bad = choice.choice([("fit", 0), ("fit", 0), ("stop", 2)])  # one head repeats 0 and 1
     cell = start + loop.replace("    y = solve(x)\n", f"    {trap}(i, BAD)\n    y = solve(x)\n", 1)
 
+    def earlier_cell(*, is_plain: bool) -> str:
+        own = folder / f"{seed}_{is_plain}"
+        own.mkdir(exist_ok=True)
+        return f"_folder = {str(own)!r}{SETUP}{setup}"
+
     def run_first(line: str, bad: str) -> str:
-        own = folder / f"{seed}_{bool(line)}"
-        own.mkdir()
         return run_fresh(
-            notebook, cell.replace("BAD", bad), line=line, setup=f"_folder = {str(own)!r}{SETUP}{setup}"
+            notebook, cell.replace("BAD", bad), line=line, setup=earlier_cell(is_plain=not line)
         ).error
 
     if run_first("", "None"):
@@ -235,11 +238,18 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
     error = run_first(f"%%remote --map --name {name}", str(choice.randint(first_bad, 4)))
     if not error:
         return "nothing to resume"
+    is_new_kernel = trap == "fit" and choice.random() < 0.15  # `stop` reads the id of the kernel's process
+    if is_new_kernel:
+        notebook.restart()
+        notebook.run(f"{OPEN}\n{PATIENT}\nimport os; os.chdir({str(folder)!r})")
+        run_fresh(notebook, "pass", line="", setup=earlier_cell(is_plain=False))
     shown = notebook.run(f"%%remote --map --name {name} --resume\n{cell.replace('BAD', 'None').strip()}")
     if shown.error or "UsageError" in shown.text["stderr"]:
         assert shown.kind in ("", "ResumeError", "MapError", "NameError", "ZeroDivisionError"), shown.error
         return shown.kind or "refused"
     assert_equal_variables(variables(notebook), expected, loop)
+    if is_new_kernel:
+        return "equal in a new kernel" if "computed" in shown.card else "computed again in a new kernel"
     return "equal after early writes" if "has written the first" in error else "equal"
 
 
