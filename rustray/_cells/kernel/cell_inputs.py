@@ -57,12 +57,12 @@ def _aliases(shell: InteractiveShell, cell: CellInput) -> dict[str, object]:
     }
 
 
-def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput, inputs: Iterable[object] = ()) -> None:
-    """Add the variables of a cell with `--map`. Its first `inputs` may be formulas, which name further ones."""
+def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput, of_inputs: set[str]) -> None:
+    """Add the variables of a cell with `--map`. The formulas and the code in its inputs may read `of_inputs`."""
     assert cell.body is not None
     own = cell.own
     reads = [name for name in code.reads if name not in own]
-    mentions = _mentions(shell, code) | (names_in_inputs(inputs) - own)
+    mentions = _mentions(shell, code) | (of_inputs - own)
     mentions = mentions.difference(cell.body.written_names)
     # Each element needs its own stream of a random generator. Only the kernel can provide these.
     while with_generators := {

@@ -37,6 +37,27 @@ def test_loops_use_the_notebooks_objects(notebook: Notebook) -> None:
     assert_loops_use_own_objects(notebook)
 
 
+TRADERS = """
+class Buyer:
+    def trade(self): return market
+    def bid(self): market.price += 1
+class Seller:
+    def trade(self): return depots[0]
+traders = [Buyer() for _ in range(101)] + [Seller()]
+"""
+
+
+@pytest.mark.parametrize("head", ["for trader in traders:", "for k, trader in enumerate(traders):"])
+def test_the_methods_of_an_input_use_the_notebooks_variables(notebook: Notebook, head: str) -> None:
+    start(notebook)
+    value_of(notebook, TRADERS)
+    notebook.run(f"%%remote --map\nout = []\n{head}\n    out.append(trader.trade())")
+    assert value_of(notebook, "out == [market] * 101 + depots[:1]")
+    notebook.run("del traders[3:]")
+    shown = notebook.run(f"%%remote --map\nout = []\n{head}\n    out.append(trader.bid())")
+    assert "The loop has changed `market` in a worker" in shown.text["stderr"]
+
+
 def test_a_failure_changes_no_input_and_resume_changes_each_once(notebook: Notebook) -> None:
     start(notebook, bad=2)
     assert notebook.run(f"%%remote --map --name once\n{RUNS}").kind == "MapError"
