@@ -51,14 +51,14 @@ class ContentsChange(NamedTuple):
     items: list[Any] | None
     attributes: dict[str, Any]
     removed: Sequence[str]
-    old_length: int
+    old_length: int | None
 
     def apply(self) -> ContentsChange:
         """Change the target without running the code of its class. Return the undoing change. Raises CannotPutBack."""
         target = self.target
         before = contents_of(target)
         if self.items is not None:
-            if len(before.items) != self.old_length:
+            if self.old_length not in (None, len(before.items)):
                 raise CannotPutBack(target)
             _fill(target, self.keys, self.items)
         slots = slots_of(type(target))
@@ -72,7 +72,8 @@ class ContentsChange(NamedTuple):
                 slots[name].__set__(target, value)
             else:
                 vars(target)[name] = value
-        return _difference(target, contents_of(target), before)
+        undo = _difference(target, contents_of(target), before)
+        return undo._replace(old_length=None)  # a write may change the container before the undo
 
 
 @stable_name("DataChange")
