@@ -14,9 +14,10 @@ from typing import NamedTuple, TypeVar
 
 from rustray._base.wire.messages.tasks import Notice
 from rustray._cells.delivery import Action, Delivery, Event
+from rustray._maps.encoding import Item
 from rustray._maps.job.interface import RunJob
 from rustray._maps.kinds import CellResults
-from rustray._maps.records import Item, Layout, Report, RunIdentity, Status
+from rustray._maps.records import Layout, Report, RunIdentity, Status
 from rustray._maps.saved.owner import load_run
 from rustray._pickling.serialization import Packed
 from rustray._runtime.client.objects import ObjectRef

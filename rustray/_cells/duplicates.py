@@ -37,7 +37,8 @@ from rustray._integrations import class_name
 from rustray._integrations.ipykernel import is_interactive, running_request
 from rustray._maps.driver.inputs import Inputs
 from rustray._maps.driver.spec import Work
-from rustray._maps.records import RunIdentity, placeholder_label
+from rustray._maps.encoding import placeholder_label
+from rustray._maps.records import RunIdentity
 from rustray._pickling.serialization.bindings import Variable
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.local.nodes import dict_of

@@ -21,7 +21,7 @@ from rustray._base.model.atoms import ATOMS
 from rustray._base.system.modules import imported
 from rustray._integrations import class_name
 from rustray._integrations.registry import integration
-from rustray._maps.records import Item, decode, encode
+from rustray._maps.encoding import Item, decode, encode
 from rustray._pickling import serialization
 from rustray._pickling.serialization import nans
 from rustray._pickling.serialization.inventory import (

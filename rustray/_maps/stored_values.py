@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterable, Iterator
 
 from rustray._base.errors import RustRayError
-from rustray._maps.records import StoredValue, decode
+from rustray._maps.encoding import StoredValue, decode
 from rustray._runtime.client.objects import fetch
 
 DOWNLOADED_TOGETHER = 16

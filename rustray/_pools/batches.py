@@ -18,8 +18,9 @@ from rustray._base.errors import SessionError, TaskCancelledError
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.wire.messages.tasks import Notice, Stall
 from rustray._maps import paces
+from rustray._maps.encoding import decode
 from rustray._maps.plan import Batch, Plan
-from rustray._maps.records import Outcome, decode
+from rustray._maps.records import Outcome
 from rustray._pools.call_queue import CallQueue
 from rustray._pools.sending import PackedChunk, Submission, name_of
 from rustray._pools.workers import TaskWorkers, Workers

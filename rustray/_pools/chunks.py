@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from rustray._integrations.random_numbers import Seed
+from rustray._maps.encoding import Item
 from rustray._maps.random_numbers import SeededSnapshot
-from rustray._maps.records import Item
 from rustray._runtime.client.objects import ObjectRef
 
 Function = Callable[..., Any]

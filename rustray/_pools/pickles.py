@@ -11,7 +11,7 @@ from rustray._base.system.modules import imported
 from rustray._integrations.cloudpickle import is_importable
 from rustray._integrations.functools import MEMOISED
 from rustray._integrations.random_numbers import is_generator
-from rustray._maps.records import Item
+from rustray._maps.encoding import Item
 from rustray._pickling import serialization
 from rustray._pickling.serialization import snapshot
 from rustray._pickling.serialization.classes import is_pickled_by_value, reduce_class

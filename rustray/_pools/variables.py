@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from rustray._integrations import Settings
 from rustray._integrations.random_numbers import Seed
 from rustray._integrations.settings.cell_settings import keeping_changes, use_settings
-from rustray._maps.records import COPIED_BYTES, Item, decode
+from rustray._maps.encoding import COPIED_BYTES, Item, decode
 from rustray._maps.worker.shared import SharedCopy
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.copies import Copy, is_actor

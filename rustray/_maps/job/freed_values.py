@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import pack_system_error
-from rustray._maps.records import Piece, decode
+from rustray._maps.encoding import decode
+from rustray._maps.records import Piece
 from rustray._maps.saved.owner import ValueOnDisk, segments_at
 
 REPORT_BYTES = 16 << 20

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from rustray._maps.records import Chunk, Layout, Report, Rows
+from rustray._maps.encoding import Rows
+from rustray._maps.records import Chunk, Layout, Report
 from rustray._maps.saved.owner import RunSaver
 from rustray._maps.saved.records import NewHashes, Saved
 from rustray._maps.tracker import Conclusion, RunTracker

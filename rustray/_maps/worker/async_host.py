@@ -23,8 +23,9 @@ from rustray._base.errors.task_error import Frame, user_stack
 from rustray._base.text.code import line_of
 from rustray._base.wire.messages.tasks import CallBegun, Stall
 from rustray._integrations.settings.cell_settings import use_settings
+from rustray._maps.encoding import Item, decode, encode, items_text
 from rustray._maps.limits import SEND_S, SEND_TURNS, WARM_UP_S
-from rustray._maps.records import Elements, Item, Outcome, decode, encode, items_text
+from rustray._maps.records import Elements, Outcome
 from rustray._maps.worker.async_loop import (
     AsyncElement,
     CpuMeter,

@@ -12,7 +12,7 @@ from typing import Any
 from rustray._base.model.option_checks import type_text
 from rustray._base.text import counted
 from rustray._integrations import class_name
-from rustray._maps.records import decode
+from rustray._maps.encoding import decode
 from rustray._runtime.client.objects import ObjectRef
 
 HAS_DRAWN = "the random numbers of a call with batch_size depend on how the inputs were grouped"

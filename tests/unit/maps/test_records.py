@@ -8,16 +8,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from rustray._maps.records import (
-    COPIED_BYTES,
-    Item,
-    Outcome,
-    decode,
-    encode,
-    encode_row,
-    live_part,
-    needs_cluster,
-)
+from rustray._maps.encoding import COPIED_BYTES, Item, decode, encode, encode_row, live_part, needs_cluster
+from rustray._maps.records import Outcome
 from rustray._maps.worker.references import is_private
 from rustray._pickling.serialization import hooks, pickler
 

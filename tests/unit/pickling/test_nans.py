@@ -11,7 +11,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from rustray._maps.records import Item, are_plain, constant_size, decode, encode, encode_row
+from rustray._maps.encoding import Item, are_plain, constant_size, decode, encode, encode_row
 from rustray._pickling.serialization import nans
 from rustray._pickling.serialization.pickler import Series
 from rustray._runtime.fingerprints.values.pickled_inputs import InputPickler

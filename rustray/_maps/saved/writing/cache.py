@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from rustray._base.errors import RustRayError
 from rustray._base.text import byte_size
-from rustray._maps.records import Item, decode, live_part
+from rustray._maps.encoding import Item, decode, live_part
 from rustray._maps.saved import manifests
 from rustray._maps.saved.entries import MapCache, plain_evidence
 from rustray._maps.saved.writing.cell_results import CellRecorder

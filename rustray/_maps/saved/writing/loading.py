@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 
 from rustray._base.errors import RustRayError
 from rustray._base.wire.messages.tasks import Printed
+from rustray._maps.encoding import Item, Rows
 from rustray._maps.kinds import PLAIN_CELL
-from rustray._maps.records import Item, Layout, Outcome, Piece, Report, Rows, Status
+from rustray._maps.records import Layout, Outcome, Piece, Report, Status
 from rustray._maps.saved.writing import segments
 from rustray._maps.saved.writing.segments import ValueSegment
 from rustray._storage.durable.runs import OLD_FORMAT, RELEASED, VALUES, RunStore, StoredRun

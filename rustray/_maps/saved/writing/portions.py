@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from rustray._maps.records import Item
+from rustray._maps.encoding import Item
 from rustray._maps.saved.writing import segments
 from rustray._maps.saved.writing.saved import with_identities
 from rustray._maps.saved.writing.segments import ValueSegment

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from rustray._maps.records import Item, Layout, Origin
+from rustray._maps.encoding import Item
+from rustray._maps.records import Layout, Origin
 from rustray._maps.saved.records import Destination
 from rustray._maps.saved.writing import segments
 from rustray._maps.saved.writing import writer as writer_module

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from rustray._base import config
-from rustray._maps.records import Outcome, Piece, decode, encode
+from rustray._maps.encoding import decode, encode
+from rustray._maps.records import Outcome, Piece
 from rustray._maps.saved.entries import MapCache
 from rustray._maps.saved.writing.cache import NOT_SAVED, CacheSink
 from rustray._maps.saved.writing.saved import Finished, Stamped

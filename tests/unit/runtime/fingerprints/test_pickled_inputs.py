@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from rustray._maps.records import decode, encode
+from rustray._maps.encoding import decode, encode
 from rustray._runtime.fingerprints.values.fingerprints import Key
 from rustray._runtime.fingerprints.values.pickled_inputs import InputPickler
 from tests.support import Gate
