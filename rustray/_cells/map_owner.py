@@ -94,7 +94,7 @@ class ServerOwner:
             return Saved()
         # Values that have stayed on the server must outlive the cluster: on the server's disk, or else here.
         saved, is_saved = self._client.settle(self._id, is_success=is_success, saves=state.is_on_server)
-        state.await_writes(partial(self._client.report_writes, self._id))
+        state.loop.report_writes = partial(self._client.report_writes, self._id)
         if is_saved:
             state.mark_saved_on_server(self._id)
         elif state.is_on_server:

@@ -27,7 +27,6 @@ from rustray._runtime.fingerprints import LIVE_VALUES
 from rustray.stable import stable_name
 
 if TYPE_CHECKING:
-    from rustray._maps.records import Outcome
     from rustray._pickling.serialization.pickler import Series
 
 _LIVE = {bytes([len(name)]) + name.encode(): name for name in LIVE_VALUES}
@@ -93,9 +92,9 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class StoredValue:
-    """A placeholder for a value that stays in the object store until it is used. It is at `position` in `outcome`."""
+    """A placeholder for a value that stays in the object store until it is used. It is at `position` in an `Outcome`."""
 
-    outcome: ObjectRef[Outcome]
+    outcome: ObjectRef[Any]
     position: int
 
 

@@ -7,11 +7,10 @@ import statistics
 from rustray._base.advice import is_hidden
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.text import counted, duration, rate_text, short_duration, state_and_time, time_left
-from rustray._base.text.usage import work_text
 from rustray._integrations.ipykernel import is_interactive
 from rustray._maps.failures import MAX_NAMED, CardLine
-from rustray._maps.records import MAX_GAPS, Advice, Origin, Refusal, RunningElement, Status
-from rustray._maps.state import MISSING, MapState
+from rustray._maps.records import Advice, Origin, Refusal, RunningElement, Status
+from rustray._maps.state import MapState
 from rustray._runtime.api.progress import SLOW_FACTOR, SLOW_S
 from rustray._runtime.console.bars import task_counts
 from rustray._runtime.console.cells import running_cell
@@ -19,9 +18,6 @@ from rustray._runtime.console.cells import running_cell
 MAX_NOTES = 5
 NAMED_FACTOR = 2.0
 """A running element is named once it has taken this many times the median."""
-MOVED_UP = "In a list, later items have moved up."
-ADVISED_BYTES = 1 << 30
-"""A loop whose waiting values exceed this gets its `MapState.memory_advice`."""
 
 
 def summary(state: MapState) -> str:
@@ -29,8 +25,8 @@ def summary(state: MapState) -> str:
     parts = task_counts(state.total, state.done, len(state.errors))
     if state.total is None:
         parts[0] += " done"
-    elif state.layout.loop and state.problem is not None and state.done:
-        parts[0] = f"{state.done:,} of {state.total:,} ran, but not all are written"
+    else:
+        parts[0] = state.layout.kind.done_text(state, usual=parts[0])
     reused = [
         f"{state.counts[origin]:,} {origin.value}"
         for origin in (Origin.CACHE, Origin.RESUMED, Origin.EARLIER)
@@ -58,8 +54,8 @@ def timing(state: MapState) -> str:
     """Return the second line of the card, such as "running for 7.0 s, 6/s, 4 at a time"."""
     report = state.report
     parts = [state_and_time(state.run_state, state.elapsed_s)]
-    if state.layout.loop and state.is_success and (work := work_text(report.usage)):
-        parts.append(work)
+    if speed := state.layout.kind.speed_text(state):
+        parts.append(speed)
     elif computed := state.counts[Origin.COMPUTED]:
         parts.append(rate_text(computed / state.elapsed_s))
     if report.batches:
@@ -83,32 +79,6 @@ def _time_left(state: MapState) -> str:
 def _slow_s(state: MapState) -> float:
     """Return the run time after which an element counts as much slower than the recent ones."""
     return SLOW_FACTOR * statistics.median(state.recent_s) if state.recent_s else float("inf")
-
-
-def written_count(state: MapState) -> int:
-    """Return the number of iterations that a loop has written early. With `--keep-errors`, it passes failed ones."""
-    return state.written - sum(index < state.written for index in state.errors)
-
-
-def written_text(state: MapState) -> str:
-    """Return the sentence about the early writes of a loop that has not succeeded."""
-    variables = ", ".join(state.layout.collected or ())
-    first = "iteration" if state.written == 1 else counted(state.written, "iteration")
-    failed = ", apart from the failed ones" if written_count(state) < state.written else ""
-    return f"The notebook has written the first {first} into {variables}{failed}."
-
-
-def gaps_text(state: MapState) -> str:
-    """Return the sentence about the iterations without a value, or ""."""
-    gaps = [index for index, row in enumerate(state.values) if row is MISSING]
-    count = max(len(gaps), (state.total or 0) - state.done)
-    if not gaps:
-        return ""
-    names = [state.name_of(index) for index in gaps[:MAX_GAPS]]
-    if count > len(names):
-        names.append(f"and {count - len(names):,} more")
-    text = f"These iterations are missing: {'; '.join(names)}."
-    return f"{text} {MOVED_UP}" if gaps[0] < state.done else text
 
 
 def failure_rows(state: MapState) -> list[CardLine]:
@@ -164,8 +134,7 @@ def sentences(state: MapState) -> list[str]:
     # One bad parameter may cause several kinds of errors, so look for a pattern in all failures together.
     if len(state.failures) > 1 and (pattern := state.pattern_of(state.errors)):
         notes = {f"Failed: {pattern}.": None} | notes
-    if state.memory_advice and state.result_bytes > ADVISED_BYTES:
-        notes[Advice(state.memory_advice)] = None
+    notes |= dict.fromkeys(state.layout.kind.advice(state))
     if repeated := state.warnings.sentence():
         notes[repeated] = None
     return [note for note in notes if not (isinstance(note, Advice) and is_hidden(note))][:MAX_NOTES]

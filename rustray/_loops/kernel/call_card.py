@@ -8,6 +8,7 @@ from html import escape
 from rustray._base.text.hidden_names import with_user_names
 from rustray._maps import progress
 from rustray._maps.driver.card import MapCard
+from rustray._maps.loops.kind import loop_of
 from rustray._maps.state import MapState
 
 
@@ -19,7 +20,7 @@ class CellCards:
 
     def new(self, state: MapState) -> MapCard:
         id = uuid.uuid4().hex
-        if not state.layout.function:
+        if not loop_of(state).function:
             return MapCard(state, id)
         self._latest = CallCard(state, id, self._latest)
         return self._latest
@@ -30,7 +31,7 @@ class CallCard(MapCard):
 
     def __init__(self, state: MapState, id: str, previous: CallCard | None) -> None:
         super().__init__(state, id)
-        self._label = f"{state.layout.name} ({state.layout.function})"
+        self._label = f"{state.layout.name} ({loop_of(state).function})"
         self._text_above: list[str] = []
         self._html_above = ""
         self._is_replaced = False

@@ -22,7 +22,7 @@ from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs import LoopInputs
 from rustray._loops.kernel.replay import Replay, rows_of
 from rustray._loops.kernel.write_phases import Phase
-from rustray._maps.records import LARGE_LOOP_BYTES
+from rustray._maps.loops.kind import LARGE_LOOP_BYTES
 from rustray._maps.state import MISSING, MapState
 
 PORTION_S = 0.2
@@ -70,7 +70,7 @@ class EarlyWrites:
         self._replay = replay
         self._space = space
         if replay.writes.phase is Phase.WAITING:
-            state.set_memory_advice(WAITING.format(replay.writes.needed_change))
+            state.loop.memory_advice = WAITING.format(replay.writes.needed_change)
 
     def step(self) -> bool:
         """Write some of the iterations before the first gap. Return whether more are ready. Raises their errors."""
@@ -81,14 +81,14 @@ class EarlyWrites:
         writes = self._replay.writes
         if originals.changes and writes.phase is Phase.EARLY:
             writes.wait("let the body change a copy of its input")
-            state.set_memory_advice(WAITING.format(writes.needed_change))
-            state.set_written(state.written, is_writing=False)
+            state.loop.memory_advice = WAITING.format(writes.needed_change)
+            state.set_written(state.loop.written, is_writing=False)
         if writes.phase is not Phase.EARLY:
             return False
         # Nothing could repair a half-written iteration. But a second interrupt must end an ordered line that hangs.
         with delaying_interrupts(only_first=True):
             try:
-                if self._is_ready(state.written):
+                if self._is_ready(state.loop.written):
                     rows = rows_of(state, state.layout.name, self._portion())
                     # Only a loaded row shows whether its iteration has changed its input.
                     rows = rows._replace(
@@ -103,7 +103,7 @@ class EarlyWrites:
                 continues = state.layout.keeps_errors or not state.errors
                 is_large = state.result_bytes >= LARGE_LOOP_BYTES
                 state.set_written(self._replay.written, is_writing=is_large and continues)
-        return self._is_ready(state.written)
+        return self._is_ready(state.loop.written)
 
     def _is_ready(self, index: int) -> bool:
         state = self._state
@@ -113,7 +113,7 @@ class EarlyWrites:
 
     def _portion(self) -> Iterator[int]:
         deadline = time.monotonic() + PORTION_S
-        for index in itertools.takewhile(self._is_ready, itertools.count(self._state.written)):
+        for index in itertools.takewhile(self._is_ready, itertools.count(self._state.loop.written)):
             yield index
             if time.monotonic() > deadline:
                 return

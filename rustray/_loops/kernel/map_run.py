@@ -27,11 +27,13 @@ from rustray._cells.worker_cell import compiled
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.kernel.call_card import CellCards
 from rustray._loops.kernel.calls import run_cell
+from rustray._loops.kernel.cpu_share import with_cpu_share
 from rustray._loops.kernel.earlier_calls import EarlierCalls
 from rustray._loops.kernel.early_writes import EarlyWrites
 from rustray._loops.kernel.ending import ending_cell, raise_refusal, write_last_values
 from rustray._loops.kernel.handles import advising_on_handles
 from rustray._loops.kernel.loop_cell import Call, CellElements, LoopCell
+from rustray._loops.kernel.loop_run import LoopRun
 from rustray._loops.kernel.output import output_in_order
 from rustray._loops.kernel.replay import Replay
 from rustray._loops.kernel.seeds import NotebookSeeds, kernel_history
@@ -40,11 +42,11 @@ from rustray._loops.worker.lastprivate import LastPrivate
 from rustray._loops.worker.mapped_cell import MappedCell
 from rustray._loops.worker.write_log import Body
 from rustray._maps.driver.card import MapCard
-from rustray._maps.driver.cpu_share import with_cpu_share
 from rustray._maps.driver.new_run import new_run
 from rustray._maps.driver.options import MapOptions
-from rustray._maps.driver.run import MapRun, background_maps
+from rustray._maps.driver.run import background_maps
 from rustray._maps.driver.spec import Work
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.random_numbers import Repeat, RepeatedElement
 from rustray._maps.records import Layout, Status
 from rustray._maps.results import MapResults
@@ -180,7 +182,7 @@ def _work(
         subject = dataclasses.replace(work.subject, cell_id=id, source_name=source_name)
     if call.function:  # the cache compares no names
         subject = dataclasses.replace(subject, call=call.key, values={**subject.values, "the call": call.key})
-    return dataclasses.replace(work, subject=subject)
+    return dataclasses.replace(work, subject=dataclasses.replace(subject, is_loop=True))
 
 
 def _source_name(source: str) -> str:
@@ -204,7 +206,7 @@ def _new_run(
     *,
     source: str,
     cards: CellCards,
-) -> MapRun:
+) -> LoopRun:
     """Check the options, get the inputs, and take the snapshot. `source` is that of the cell with the magic."""
     name, options, repeated = call.run, call.options, call.repeated
     cell = Cell(elements.code, name, elements.input, elements.line, elements.description)
@@ -228,6 +230,7 @@ def _new_run(
     if replay.originals is not None:
         variables = replay.originals.variables.roots
         replay.originals.doubted = [name for name in variables if _may_differ(name, map_options)]
+    inputs.holds_errors = True
     inputs.names_last = bool(cell.input.lastprivate)
     code = compiled(cell.input.source, cell.input.file, cell.input.target, cell.input.body)
     has_await = code.co_flags & inspect.CO_COROUTINE
@@ -245,20 +248,22 @@ def _new_run(
     work = dataclasses.replace(work, writes=elements.replay.planned(shell.user_ns))
     if elements.seeds:
         elements.seeds.choose(identity, cell.input, has_await=is_async)
-        work = dataclasses.replace(work, loop_seeds=elements.seeds)
+        work = dataclasses.replace(work, global_seeds=elements.seeds)
+    outputs = _outputs(cell)
+    kind = LoopKind(
+        cell.loop, elements.body.collected, elements.created, call.function, has_only_writes=len(outputs) == 1
+    )
     layout = Layout(
         name,
         inputs.total,
         inputs=tuple(map(with_user_names, elements.clause.names)),
-        outputs=_outputs(cell),
+        outputs=outputs,
         may_skip=cell.code.may_skip,
         first_line=cell.first_line,
         code=cell.input.source,
-        collected=elements.body.collected,
-        loop=cell.loop,
-        created=elements.created,
-        function=call.function,
+        kind=kind,
     )
+    has_inner_loop = any(isinstance(node, ast.For) for node in ast.walk(elements.code.tree))
     return new_run(
         session,
         work,
@@ -269,7 +274,7 @@ def _new_run(
         is_async=is_async,
         repeat=call.repeat,
         repeated=repeated,
-        has_inner_loop=any(isinstance(node, ast.For) for node in ast.walk(elements.code.tree)),
+        run_class=functools.partial(LoopRun, has_inner_loop=has_inner_loop),
         starting=functools.partial(_starting, shell, session, is_blocking=map_options.block, cards=cards),
     )
 
@@ -277,11 +282,10 @@ def _new_run(
 def _add_replay(replays: Replays, state: MapState, replay: Replay, options: RemoteOptions) -> None:
     replay.is_in_background = options.background
     if not options.background:
-        replay.on_guard = state.guard_snapshot
+        replay.on_guard = state.loop.guard_snapshot
     replays.add(state, replay)
-    state.use_originals(replay.originals)
-    if replay.needs_block:
-        state.forbid_later_writes()
+    state.loop.use_originals(replay.originals)
+    state.loop.can_write_later = not replay.needs_block
 
 
 @contextlib.contextmanager
@@ -299,7 +303,7 @@ def _showing_output(state: MapState, replay: Replay, body: Body) -> Iterator[Non
             replay.show_output = None
 
 
-def _repeat_iteration(start: Callable[[CellElements], MapRun], elements: CellElements) -> None:
+def _repeat_iteration(start: Callable[[CellElements], LoopRun], elements: CellElements) -> None:
     """Run an iteration for a debugger. Its writes are not replayed."""
     with advising_on_handles():
         run = start(elements)
@@ -311,7 +315,7 @@ def _repeat_iteration(start: Callable[[CellElements], MapRun], elements: CellEle
 
 def run_map(
     shell: InteractiveShell,
-    start: Callable[[CellElements], MapRun],
+    start: Callable[[CellElements], LoopRun],
     name: str,
     elements: CellElements,
     options: RemoteOptions,
@@ -332,9 +336,10 @@ def run_map(
     replay = elements.replay
     _add_replay(replays, state, replay, options)
     early = EarlyWrites(state, replay, shell.user_ns)
+    run.write_early = early.step
     try:
         with ending_cell(state, replay, shell.user_ns), _showing_output(state, replay, elements.body):
-            run.run(functools.partial(write_last_values, state, early, shell.user_ns), early.step)
+            run.run(functools.partial(write_last_values, state, early, shell.user_ns))
     finally:
         results = _results(state, 0, options)
         if options.name is not None or not (block and state.is_success):

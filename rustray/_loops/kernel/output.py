@@ -248,7 +248,7 @@ class LoopOutput:
 def output_in_order(state: MapState, *, follows_replay: bool) -> Iterator[LoopOutput]:
     """Show the output of the loop that runs in this block. All of it has appeared when the block ends."""
     loop_output = LoopOutput(state, follows_replay=follows_replay)
-    state.set_loop_output(loop_output)
+    state.loop.output = loop_output
     # The user must see what an iteration has printed before its `input()` or `breakpoint()`.
     cells.before_question.append(loop_output.release_all)
     try:
@@ -258,4 +258,4 @@ def output_in_order(state: MapState, *, follows_replay: bool) -> Iterator[LoopOu
         try:
             loop_output.close()
         finally:
-            state.set_loop_output(None)
+            state.loop.output = None

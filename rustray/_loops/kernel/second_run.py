@@ -72,9 +72,13 @@ def unwritten_with_files(state: MapState) -> list[int]:
     """Return the finished iterations that have written a file in their worker, but not their results."""
     without_writes = len(state.layout.outputs) + 1
     indices = []
-    for index, stamps in state.files.items():
+    for index, stamps in state.loop.files.items():
         row = state.values[index]
-        if index < state.written or row is MISSING or (type(row) is tuple and len(row) <= without_writes):
+        if (
+            index < state.loop.written
+            or row is MISSING
+            or (type(row) is tuple and len(row) <= without_writes)
+        ):
             continue
         if has_written_file(stamps):
             indices.append(index)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from typing import TypeVar
 
 from rustray._base.model.options import TaskOptions
 from rustray._integrations.ipykernel import kernel_shell
@@ -16,6 +17,8 @@ from rustray._maps.random_numbers import Repeat, RepeatedElement
 from rustray._maps.records import Layout
 from rustray._runtime.client.session import Session
 
+R = TypeVar("R", bound=MapRun)
+
 
 def new_run(
     session: Session,
@@ -23,20 +26,20 @@ def new_run(
     inputs: Inputs,
     layout: Layout,
     *,
+    run_class: Callable[..., R],
     options: TaskOptions,
     map_options: MapOptions,
     is_async: bool,
     repeat: Repeat | None,
     repeated: RepeatedElement | None,
-    has_inner_loop: bool = False,
     quiet_s: float = 0.0,
     starting: Callable[[Layout], AbstractContextManager[MapCard | None]] = lambda _layout: nullcontext(),
-) -> MapRun:
+) -> R:
     """Choose the owner, check for a duplicate, and take the snapshot. No element runs before `MapRun.run`.
 
     `starting` is entered around the snapshot, and only if the run is not refused as a duplicate. It may give the run
     its card. `layout` is what the card shows, without the fields that follow from the inputs and the options.
-    `RunSpec` and `MapRun` describe the other parameters.
+    `run_class` creates a `MapRun`. That class and `RunSpec` describe the other parameters.
 
     Raises
     ------
@@ -65,7 +68,6 @@ def new_run(
         repeat=repeat,
         repeated=repeated,
         identity=identity,
-        has_inner_loop=has_inner_loop,
     )
     with starting(layout) as card:
-        return MapRun(session, spec, site, card=card, quiet_s=quiet_s)
+        return run_class(session, spec, site, card=card, quiet_s=quiet_s)

@@ -12,7 +12,7 @@ from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._maps.driver.inputs import Inputs
 from rustray._maps.driver.options import MapOptions
 from rustray._maps.job.shell import MapJob
-from rustray._maps.random_numbers import LoopSeeds, Repeat, RepeatedElement
+from rustray._maps.random_numbers import NO_GLOBAL_SEEDS, GlobalSeeds, Repeat, RepeatedElement
 from rustray._maps.records import Chunk, Layout, MapRequest, Report, RunIdentity
 from rustray._maps.saved.records import CachedCell, NewHashes, PlannedWrites, Saved
 from rustray._maps.state import MapState
@@ -94,8 +94,8 @@ class Work:
         Whether a cell without `--map` uses the driver's random generators themselves, instead of streams from them.
     cached_cell
         The details for the cache. Only a cell with `--cache` and without `--map` has them.
-    loop_seeds
-        Only a plain loop has them.
+    global_seeds
+        Decides about the streams of the global random generators.
     writes
         What the kernel will write for the elements of a cell.
     """
@@ -107,7 +107,7 @@ class Work:
     cell: CodeType | None = None
     continues_generators: bool = False
     cached_cell: CachedCell | None = None
-    loop_seeds: LoopSeeds | None = None
+    global_seeds: GlobalSeeds = NO_GLOBAL_SEEDS
     writes: PlannedWrites | None = None
 
 
@@ -123,8 +123,6 @@ class RunSpec:
         The element of an earlier map, if this run is such a repeat.
     identity
         Lets a later kernel recognize this run. It is None outside a notebook, and for a repeat.
-    has_inner_loop
-        Whether the workers' code of a cell contains a `for` statement.
     """
 
     work: Work
@@ -137,4 +135,3 @@ class RunSpec:
     repeat: Repeat | None = None
     repeated: RepeatedElement | None = None
     identity: RunIdentity | None = None
-    has_inner_loop: bool = False

@@ -14,7 +14,7 @@
 6. Async calls share a worker, so one crash loses many of them. They run again with fewer calls at the same time,
    until one call crashes alone.
 7. An element that runs out of memory is retried once, on a larger node if the cluster has or can start one.
-8. While too many values of a loop wait for the kernel, only the elements before them start: see `early_values`.
+8. While too many values of a loop wait for the kernel, only the elements before them start: see `loops.early_values`.
 
 `plan.Plan` decides which elements form a batch. `shell.MapJob` carries out the actions.
 """
@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, assert_never
 from rustray._base.text.code import kind_of
 from rustray._maps.job import events
 from rustray._maps.job.overwrites import Overwrites
-from rustray._maps.job.shared_files import SharedFiles
+from rustray._maps.kinds import MAP, MapKind
 from rustray._maps.limits import (
     DEFAULT_RULES,
     FAILURES_IN_A_ROW,
@@ -46,7 +46,6 @@ from rustray._maps.records import Advice, Chunk, Outcome, Piece, Refusal, Status
 
 if TYPE_CHECKING:
     from rustray._runtime.client.objects import ObjectRef
-    from rustray._runtime.fingerprints.files.stamps import Stamps
 
 ABANDONED = "The kernel ended before it had read all inputs."
 NOT_HALVED = (
@@ -111,8 +110,8 @@ class MapCore:
         How often one call may be retried. A negative number means no limit.
     seed
         The seed for the jitter of the delays before retries.
-    is_loop
-        Whether the map is a plain loop, whose files are checked.
+    kind
+        Gives the check of the files.
 
     Attributes
     ----------
@@ -131,17 +130,15 @@ class MapCore:
         *,
         max_retries: int = 0,
         seed: str = "",
-        is_loop: bool = False,
+        kind: MapKind = MAP,
     ) -> None:
         self._rules = rules
         self._max_retries = math.inf if max_retries < 0 else max_retries
         self._rate = RateLimit(rules.max_rate) if rules.max_rate else None
         self._backoff = Backoff[Chunk](rules.retry_delay, seed)
         self._overwrites = Overwrites()
-        self._is_loop = is_loop
-        self._shared_files = SharedFiles(is_serial=plan.concurrency == 1)
+        self._files = kind.file_check(is_serial=plan.concurrency == 1)
         self._to_compute = 0
-        self._computed = 0
         self._halving = Halving(plan)
         self._large = LargeElements(plan)
         self._shortage = WorkerShortage(plan)
@@ -235,9 +232,9 @@ class MapCore:
     def _end(self) -> None:
         # A stopped loop is judged too, because resume would keep its values. A loop that gives up has none.
         if self.status not in (Status.REFUSED, Status.GAVE_UP):
-            if refusal := self._shared_files.refusal(self._computed):
+            if refusal := self._files.refusal():
                 self._add_reason(Status.REFUSED)
-            if note := refusal or self._shared_files.note():
+            if note := refusal or self._files.note():
                 self._actions.append(events.Note(note))
         # The last answers may have arrived during a stop.
         if self.supply is Supply.COMPLETE and self.plan.is_empty:
@@ -517,27 +514,17 @@ class MapCore:
         piece = Piece(
             chunk.indices[part], ref or outcome, offset=positions.start - batch.first, errors=errors
         )
-        if self._is_loop:
-            piece = piece._replace(files=self._check_files(piece, outcome))
+        if files := self._files.add_piece(piece, outcome):
+            piece = piece._replace(files=files)
+            self._check_files()
         self._actions.append(events.DeliverElements(piece, outcome, chunk))
 
-    def _check_files(self, piece: Piece, outcome: Outcome) -> dict[int, Stamps]:
-        """Refuse a loop as soon as its iterations are known to share a file. Return `Piece.files`."""
-        self._computed += len(piece.indices)
-        report = outcome.reads
-        if report is None or not report.own:
-            return {}
-        files = {}
-        for position, index in enumerate(piece.indices, piece.offset):
-            if position in report.own:
-                files[index] = report.own[position]
-            if position in report.writes:
-                self._shared_files.add(report.worker, report.writes[position])
+    def _check_files(self) -> None:
+        """Refuse the run as soon as its elements are known to share a file."""
         iterations = math.inf if self.supply is Supply.OPEN else self._to_compute
-        if self.status is not Status.REFUSED and (refusal := self._shared_files.refusal(iterations)):
+        if self.status is not Status.REFUSED and (refusal := self._files.refusal(iterations)):
             self._actions.append(events.Note(refusal))
             self._stop(Status.REFUSED)
-        return files
 
 
 def changed_note(name: str) -> str:

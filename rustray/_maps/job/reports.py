@@ -14,7 +14,7 @@ from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.metrics.histogram import Histogram
 from rustray._base.model.pauses import growing_pause
 from rustray._base.model.rows import MapRow
-from rustray._maps.job.freed_values import FreedPiece, freed, next_portion
+from rustray._maps.loops.freed_values import FreedPiece, freed, next_portion
 from rustray._maps.records import Chunk, Layout, Outcome, Piece, Report, Status
 from rustray._maps.saved.owner import ValueOnDisk
 from rustray._runtime.api.progress import Count, PaceClock, seconds_left

@@ -144,8 +144,6 @@ def _destination(work: Work, *, is_on_server: bool) -> Destination:
 def _subject(spec: RunSpec) -> Subject:
     """Return what resume and the cache compare."""
     subject = spec.work.subject
-    if spec.layout.loop:
-        subject = dataclasses.replace(subject, is_loop=True)
     if (cell := spec.work.cached_cell) is not None:
         return dataclasses.replace(subject, name=cell.name)
     if spec.repeated is not None:

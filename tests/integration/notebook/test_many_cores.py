@@ -67,7 +67,7 @@ def test_the_share_reaches_neither_nested_tasks_nor_the_cache(wide: Notebook) ->
 
 def test_a_loop_that_leaves_its_share_unused_gets_a_note(wide: Notebook) -> None:
     wide.run(
-        "from unittest import mock\nmock.patch('rustray._maps.driver.idle_cpus.LONG_ITERATION_S', 0).start()"
+        "from unittest import mock\nmock.patch('rustray._loops.kernel.idle_cpus.LONG_ITERATION_S', 0).start()"
     )
     card = wide.run("%%remote --map\nfor a in [1]:\n    for b in [0.1]:\n        time.sleep(b)").card
     wide.run("mock.patch.stopall()")
@@ -120,7 +120,8 @@ for a, b in itertools.product([Fraction(1), Fraction(0)], [2]):
 def test_resume_never_gets_the_hash_of_a_variable_that_the_writes_have_changed(wide: Notebook) -> None:
     wide.run("""
 from unittest import mock
-mock.patch.multiple("rustray._maps.saved.lookup.describer", SLOW_SHARE=1e9, LOOP_DELAY_S=1e9).start()
+mock.patch("rustray._maps.saved.lookup.describer.SLOW_SHARE", 1e9).start()
+mock.patch("rustray._maps.saved.lookup.map_values.LOOP_DELAY_S", 1e9).start()
 scores = []
 
 def count(items=scores):

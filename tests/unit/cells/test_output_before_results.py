@@ -10,6 +10,7 @@ import pytest
 from rustray._base.wire.messages.tasks import Printed
 from rustray._cells import cell_records
 from rustray._cells.cell_server import CellServer
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Report
 from rustray._runtime.client.records import Running
 from rustray._runtime.console.output import TASK_CHARS
@@ -19,7 +20,7 @@ from rustray._runtime.worker.channel import running
 def test_a_report_follows_all_earlier_output(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cell_records, "OUTPUT_EVERY_S", 1e9)
     monkeypatch.setattr(cell_records, "is_connected", lambda _channel: True)
-    layout = Layout("loop", total=4, loop="for i in range(4)")
+    layout = Layout("loop", total=4, kind=LoopKind("for i in range(4)"))
     large = Printed("stdout", "x" * TASK_CHARS)
     channel = Mock()
 

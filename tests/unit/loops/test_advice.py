@@ -13,7 +13,8 @@ from rustray._base.model.options import TaskOptions
 from rustray._base.model.runs import RunUsage
 from rustray._cells.kernel.cell_inputs import names_in_inputs
 from rustray._loops.kernel.handles import advising_on_handles
-from rustray._maps.driver.idle_cpus import IdleCpus
+from rustray._loops.kernel.idle_cpus import IdleCpus
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Report
 from rustray._maps.state import MapState
 from rustray._pickling.serialization import serialize
@@ -22,13 +23,12 @@ from rustray._pickling.serialization import serialize
 def notes_for(
     inputs: int | None = 3,
     seconds: float = 60,
-    loop: str = "for x in xs",
     *,
     has_inner_loop: bool = False,
     used_share: float = 1.0,
     **options: object,
 ) -> list[str]:
-    state = MapState(Layout("sweep", inputs, loop=loop), started=0.0)
+    state = MapState(Layout("sweep", inputs, kind=LoopKind("for x in xs")), started=0.0)
     state.recent_s.append(seconds)
     idle = IdleCpus(state, TaskOptions.build(options), count_cpus=lambda: 8, has_inner_loop=has_inner_loop)
     state.add_report(Report(usage=RunUsage(cpu_seconds=used_share, reserved_seconds=1.0)))
@@ -55,7 +55,6 @@ def test_a_loop_that_does_not_use_its_share_gets_advice() -> None:
         {"num_cpus": 2, "_sets_threads": True, "used_share": 0.9},
         {"inputs": None},
         {"seconds": 2},
-        {"loop": ""},
         {"num_cpus": 2},
         {"num_gpus": 1},
         {"max_concurrency": 2},

@@ -19,7 +19,8 @@ from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.kernel.replay import rows_of
 from rustray._loops.worker.mapped_cell import MappedCell
 from rustray._maps import progress
-from rustray._maps.records import LARGE_LOOP_BYTES, Layout, Outcome, Piece
+from rustray._maps.loops.kind import LARGE_LOOP_BYTES, LoopKind
+from rustray._maps.records import Layout, Outcome, Piece
 from rustray._maps.state import MapState
 from tests.support.loops_in_process import LocalNotebook, assert_like_plain
 
@@ -39,7 +40,8 @@ class LargeLoops(LocalNotebook):
         build = elements.input.pack(MappedCell)
         worker = build(cloudpickle.loads(cloudpickle.dumps(elements.input.variables)))
         outputs = "value", *elements.input.wanted
-        layout = Layout("sum", 4, outputs=outputs, collected=elements.input.body.collected, loop="for")
+        kind = LoopKind("for", elements.body.collected, has_only_writes=len(outputs) == 1)
+        layout = Layout("sum", 4, outputs=outputs, kind=kind)
         self.state = MapState(layout, started=0.0)
         self.state.add_inputs(inputs)
         self.replay = elements.replay
@@ -51,14 +53,14 @@ class LargeLoops(LocalNotebook):
             self.state.add_piece(Piece([index], outcome, 0, errors), outcome)
             while early.step():
                 pass
-            self.progress.append(self.state.written)
+            self.progress.append(self.state.loop.written)
         if self.state.errors:
             self.replay.postpone(rows_of(self.state, "sum", ()), self.space)
             raise RustRayError("failed")
         self.get()
 
     def get(self) -> None:
-        self.replay.run(rows_of(self.state, "sum", range(self.state.written, 4)), self.space)
+        self.replay.run(rows_of(self.state, "sum", range(self.state.loop.written, 4)), self.space)
 
 
 @pytest.fixture(autouse=True)
@@ -147,7 +149,7 @@ def failed_sum() -> LargeLoops:
 def test_the_writes_end_at_a_failure_and_get_adds_each_other_iteration_once() -> None:
     notebook = failed_sum()
     assert (notebook.space["total"][0], notebook.space.get("last")) == (11, None)
-    assert not notebook.state.is_written_early
+    assert not notebook.state.loop.is_written_early
     notebook.get()
     assert (notebook.space["total"][0], notebook.space["last"]) == (1011, 3)
 
@@ -164,7 +166,7 @@ def test_get_does_not_continue_after_a_failed_write() -> None:
     notebook = LargeLoops()
     with pytest.raises(IndexError, match="has written 3 iterations"):
         notebook.run_loop("total = np.zeros((3, 3))" + FILL)
-    assert notebook.state.written == 3
+    assert notebook.state.loop.written == 3
     with pytest.raises(OptionError, match="one of its writes has failed"):
         notebook.get()
 
@@ -182,7 +184,7 @@ def test_the_stop_button_waits_until_the_writes_are_counted(monkeypatch: pytest.
     notebook = LargeLoops()
     with signal_handlers({signal.SIGINT: signal.default_int_handler}), pytest.raises(KeyboardInterrupt):
         notebook.run_loop(NEW + SUM)
-    assert (notebook.state.written, notebook.space["total"][0]) == (2, 11)
+    assert (notebook.state.loop.written, notebook.space["total"][0]) == (2, 11)
 
 
 @pytest.mark.parametrize("value", ["y", "y[:]", "same(y)", "[y][0]", "(z := y)"])

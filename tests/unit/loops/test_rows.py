@@ -19,6 +19,7 @@ from rustray._loops.kernel.saved_rows import loop_results
 from rustray._loops.worker.rows import rows_of
 from rustray._loops.worker.sampler import Sampler
 from rustray._maps.encoding import Item, decode, encode
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Outcome
 from rustray._maps.state import MapState
 from tests.support.loops_in_process import LocalNotebook
@@ -108,7 +109,7 @@ def test_each_collected_item_is_a_row(cell: str, rows: list[dict[str, object]]) 
 
 
 def test_the_table_has_each_variable_once_and_keeps_the_failures() -> None:
-    layout = Layout("sweep", 3, ("i", "a", "b"), ("value",), collected=("rows", "out"), loop="for")
+    layout = Layout("sweep", 3, ("i", "a", "b"), ("value",), kind=LoopKind("for", ("rows", "out")))
     values = {
         0: (None, True, "rows.append(_0)", {"a": 5, "b": 0}, "rows.append(_0)", {"a": 5, "b": 1}),
         2: (None, True, "out[_1] = _0", 0.5, 2),

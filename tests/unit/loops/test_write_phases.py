@@ -16,6 +16,7 @@ from rustray._loops.kernel.ending import ending_cell, replay_run, write_last_val
 from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.kernel.write_phases import Phase
 from rustray._loops.worker.mapped_cell import MappedCell
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Outcome, Piece, Status
 from rustray._maps.state import MapState
 from tests.support.loops_in_process import LocalNotebook
@@ -42,7 +43,7 @@ class History(LocalNotebook):
         self.replays.check_resume(replay.identity, replay.growing)
         build = elements.input.pack(MappedCell)
         worker = build(cloudpickle.loads(cloudpickle.dumps(elements.input.variables)))
-        layout = Layout("loop", COUNT, outputs=("value",), collected=elements.body.collected, loop="for")
+        layout = Layout("loop", COUNT, outputs=("value",), kind=LoopKind("for", elements.body.collected))
         state = self.state = MapState(layout, started=0.0)
         state.add_inputs(range(COUNT))
         self.replay = replay

@@ -18,6 +18,8 @@ import pytest
 import rustray
 from rustray._base.errors.error_packing import pack_error
 from rustray._base.model.options import TaskOptions
+from rustray._loops.kernel import feeder as loop_feeder
+from rustray._loops.kernel.loop_run import LoopRun
 from rustray._maps import progress
 from rustray._maps.driver import feeder
 from rustray._maps.driver import inputs as inputs_module
@@ -26,6 +28,8 @@ from rustray._maps.driver.inputs import Inputs
 from rustray._maps.driver.options import MapOptions
 from rustray._maps.driver.run import MapRun
 from rustray._maps.driver.spec import OwnerSite, RunSpec, Work
+from rustray._maps.kinds import MAP
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Chunk, Layout, Origin, Outcome, Piece, Report, Status
 from rustray._maps.results import MapResults
 from rustray._maps.saved.lookup import describer, map_values
@@ -150,15 +154,15 @@ def test_a_loop_reads_few_inputs_ahead_and_frees_them(
     session: Session, monkeypatch: pytest.MonkeyPatch, container: type
 ) -> None:
     monkeypatch.setattr(inputs_module, "CHUNK_BYTES", 10_000)
-    monkeypatch.setattr(feeder, "CHUNK_BYTES", 10_000)
-    monkeypatch.setattr(feeder, "AHEAD_BYTES", 40_000)
+    monkeypatch.setattr(loop_feeder, "CHUNK_BYTES", 10_000)
+    monkeypatch.setattr(loop_feeder, "AHEAD_BYTES", 40_000)
     texts = [(number, "x" * 2000) for number in range(100)]
     inputs = Inputs(container(texts), expected=100)
     work = Work(Subject("fit", abs), abs, functools.partial(FunctionCaller, False), content=b"fit")
-    layout = Layout("fit", inputs.total, outputs=("value",), expected=100, loop="for text in texts")
+    layout = Layout("fit", inputs.total, outputs=("value",), expected=100, kind=LoopKind("for text in texts"))
     owner = WorkingOwner()
     spec = RunSpec(work, inputs, layout, TaskOptions(), MapOptions())
-    run = MapRun(session, spec, OwnerSite(lambda *_request: owner, is_detached=True))
+    run = LoopRun(session, spec, OwnerSite(lambda *_request: owner, is_detached=True))
     run.run()
     assert run.state.done == 100
     assert owner.most_waiting <= 20
@@ -194,7 +198,7 @@ TEXTS = ["a", ("b", 1), ["c"], "d"]
 
 @pytest.fixture
 def stays_young(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(describer, "YOUNG_LOOP_S", math.inf)
+    monkeypatch.setattr(map_values, "YOUNG_LOOP_S", math.inf)
     monkeypatch.setattr(describer.saver, "SAVE_S", 0.0)
     monkeypatch.setattr(describer, "SLOW_SHARE", 0.0)
     monkeypatch.setattr(describer, "HASHING_S", math.inf)
@@ -205,10 +209,12 @@ def run_loop(
 ) -> None:
     inputs = Inputs(values, expected=4)
     work = Work(Subject("fit", abs), abs, functools.partial(FunctionCaller, False), content=b"fit")
-    layout = Layout("fit", inputs.total, expected=4, loop="for text in texts")
+    layout = Layout(
+        "fit", inputs.total, expected=4, kind=LoopKind("for text in texts", has_only_writes=False)
+    )
     spec = RunSpec(work, inputs, layout, TaskOptions(), MapOptions(resume=resume))
     with contextlib.suppress(KeyboardInterrupt):
-        MapRun(session, spec, OwnerSite(lambda *_request: owner, is_detached=True)).run()
+        LoopRun(session, spec, OwnerSite(lambda *_request: owner, is_detached=True)).run()
 
 
 def succeeding() -> HashingOwner:
@@ -251,7 +257,7 @@ def test_these_loops_send_their_hashes_while_they_run(
     session: Session, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
     if reason == "age":
-        monkeypatch.setattr(describer, "YOUNG_LOOP_S", 0.0)
+        monkeypatch.setattr(map_values, "YOUNG_LOOP_S", 0.0)
     elif reason == "memory":
         monkeypatch.setattr(map_values, "LARGE_LOOP_BYTES", 3)
     else:
@@ -369,10 +375,13 @@ def run_over(
     outputs: tuple[str, ...] = ("value",),
 ) -> MapRun:
     work = Work(Subject("fit", abs), abs, functools.partial(FunctionCaller, False), content=b"fit")
-    layout = Layout("fit", None, outputs=outputs, loop=loop)
-    spec = RunSpec(work, Inputs(values), layout, TaskOptions(), MapOptions())
+    kind = LoopKind(loop, has_only_writes=len(outputs) == 1) if loop else MAP
+    layout = Layout("fit", None, outputs=outputs, kind=kind)
+    inputs = Inputs(values)
+    inputs.holds_errors = bool(loop)
+    spec = RunSpec(work, inputs, layout, TaskOptions(), MapOptions())
     site = OwnerSite(lambda *_request: owner, is_detached=True, keep=list if is_remote else None)
-    return MapRun(session, spec, site)
+    return (LoopRun if loop else MapRun)(session, spec, site)
 
 
 @pytest.mark.parametrize(
@@ -389,8 +398,8 @@ def run_over(
 def test_a_loop_sends_small_inputs_ahead_even_from_a_slow_iterator(
     session: Session, monkeypatch: pytest.MonkeyPatch, value: object, loop: str, ahead: int
 ) -> None:
-    monkeypatch.setattr(feeder, "MAX_CHUNK", 100)
-    monkeypatch.setattr(feeder, "CHUNK_BYTES", 10_000)
+    monkeypatch.setattr(loop_feeder, "MAX_CHUNK", 100)
+    monkeypatch.setattr(loop_feeder, "CHUNK_BYTES", 10_000)
     monkeypatch.setattr(inputs_module, "READ_S", -1.0)
     owner = WorkingOwner()
     run = run_over(session, owner, iter([value] * 200), loop=loop)
@@ -425,11 +434,13 @@ def test_an_error_of_a_loops_iterator_waits_for_the_earlier_writes(
         raise error("no more inputs")
 
     def write_one() -> bool:
-        state.set_written(min(state.written + 1, state.done), is_writing=False)
-        return state.written < state.done
+        state.set_written(min(state.loop.written + 1, state.done), is_writing=False)
+        return state.loop.written < state.done
 
     run = run_over(session, WorkingOwner(), values(), loop=loop, outputs=())
     state = run.state
+    if isinstance(run, LoopRun):
+        run.write_early = write_one
     with pytest.raises(error, match="no more inputs"):
-        run.run(write_early=write_one)
-    assert state.written == written and not state.is_success
+        run.run()
+    assert state.loop.written == written and not state.is_success

@@ -11,6 +11,8 @@ import pytest
 
 from rustray._maps.job import events
 from rustray._maps.job.core import MapCore, Phase
+from rustray._maps.kinds import MAP
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.plan import Plan
 from rustray._maps.records import Chunk, Outcome, Status
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
@@ -41,7 +43,8 @@ def run(
     body: str, *, is_loop: bool = True, concurrency: int | None = None, stop_at: int = -1
 ) -> tuple[Status, str]:
     """Run eight iterations as if two workers took turns. Return the status and the notes."""
-    core = MapCore(Plan(may_batch=False, may_give_up=False, concurrency=concurrency), is_loop=is_loop)
+    kind = LoopKind("for") if is_loop else MAP
+    core = MapCore(Plan(may_batch=False, may_give_up=False, concurrency=concurrency), kind=kind)
     core.step(events.InputsAdded(Chunk(range(8), [], range(8), range(8), is_plain=True, is_last=True)), 0.0)
     notes = []
     while core.phase is not Phase.ENDED:

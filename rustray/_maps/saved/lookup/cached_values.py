@@ -72,7 +72,7 @@ class CachedValues:
         splitter = self._lookup.splitter
         for index, verdict in zip(list(records), verdicts, strict=True):
             drawn = records[index].drawn
-            if splitter.is_from_new_stream(drawn) or not splitter.allows(drawn, index):
+            if splitter.is_from_new_stream(drawn) or not splitter.global_seeds.allows(drawn, index):
                 verdict = Verdict(State.CHANGED, OTHER_STREAMS)
             if verdict is SAME:
                 del wanted[index]

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import shlex
 
 from rustray._base.text import counted
-from rustray._maps.progress import written_count, written_text
 from rustray._maps.records import Origin, ResumeHint, Status
 from rustray._maps.saved.lookup.earlier_values import UNKNOWN_NOTEBOOK
 from rustray._maps.saved.lookup.lookup import Lookup
@@ -29,13 +27,12 @@ def resume_hint(
     advice = []
     can_resume = saved.can_resume
     resumable = saved.resumable
-    # The error of a write has its own advice.
-    if state.report.status is Status.REFUSED or (state.layout.loop and state.problem):
+    if state.report.status is Status.REFUSED:
         return ResumeHint()
     if session.link.lost_node:
         if store is None:  # the lost node was a gateway
             advice.append(
-                f"The {state.layout.words.run} continues in the cluster. To follow it again: %rustray attach"
+                f"The {state.layout.kind.words.run} continues in the cluster. To follow it again: %rustray attach"
             )
             if names:
                 advice.append(f"That keeps existing variables, so first run: del {', '.join(names)}")
@@ -56,35 +53,13 @@ def resume_hint(
         if this_program().kernel and not subject.is_named:
             advice.append(UNKNOWN_NOTEBOOK)
     unsaved = max(0, state.done - max(resumable, state.done - state.counts[Origin.COMPUTED]))
-    if state.report.written or (state.layout.loop and saved.has_skipped):
-        advice.append(
-            f"--resume must compute {unsaved:,} of the {counted(state.done, 'finished iteration')} again."
-        )
-    if state.layout.function:
-        return ResumeHint([*advice, f"`{state.layout.function}` has not returned."])
-    if state.layout.is_comprehension:
-        return ResumeHint([*advice, "The comprehension has no value, so its line has assigned nothing."])
-    if state.layout.collected:
-        return ResumeHint([*advice, _writes_text(state)])
     where = "The attribute `results` of this error has"
     if names:
         where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
     elif state.layout.is_cell:
         where = f"rustray_cells[{state.layout.name!r}] has"
-    return ResumeHint(advice, place=f"{where} the {counted(state.done, 'finished value')}.")
-
-
-def _writes_text(state: MapState) -> str:
-    command = f"%rustray get {shlex.quote(state.layout.name)}"
-    if state.written:
-        text = written_text(state)
-        rest = "the other finished ones"
-    else:
-        text = f"Nothing is written into {', '.join(state.layout.collected or ())}."
-        rest = f"the results of the {counted(state.done, 'finished iteration')}"
-    if state.can_write_later and state.done > written_count(state):
-        return f"{text} To write {rest}: {command}"
-    return text
+    usual = ResumeHint(advice, place=f"{where} the {counted(state.done, 'finished value')}.")
+    return state.layout.kind.resume_hint(state, usual, unsaved=unsaved, has_skipped=saved.has_skipped)
 
 
 def _count_saved(state: MapState, store: RunStore, run_id: str) -> int:

@@ -10,6 +10,7 @@ from rustray._base.errors import RustRayError
 from rustray._base.wire.messages.tasks import Printed
 from rustray._maps.encoding import Item, Rows
 from rustray._maps.kinds import PLAIN_CELL
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Outcome, Piece, Report, Status
 from rustray._maps.saved.writing import segments
 from rustray._maps.saved.writing.segments import ValueSegment
@@ -104,9 +105,12 @@ def _piece(segment: ValueSegment, positions: list[int]) -> Piece:
 
 def _layout(stored: StoredRun) -> Layout:
     fields: dict[str, Any] = stored.state.layout
-    layout = Layout(**fields)._replace(inputs=tuple(fields["inputs"]), outputs=tuple(fields["outputs"]))
+    layout = Layout(**{name: fields[name] for name in fields.keys() & Layout._fields})
+    layout = layout._replace(inputs=tuple(layout.inputs), outputs=tuple(layout.outputs))
     if stored.run.kind == "cell":
         return layout._replace(kind=PLAIN_CELL)
+    if stored.run.is_loop:
+        return layout._replace(kind=LoopKind.from_saved(fields))
     return layout
 
 

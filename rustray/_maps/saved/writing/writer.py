@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from rustray._base import config
 from rustray._base.text import byte_size
-from rustray._maps.records import LARGE_LOOP_BYTES, Layout
+from rustray._maps.records import Layout
 from rustray._maps.saved.records import Destination
 from rustray._maps.tracker import RunTracker
 from rustray._storage.durable import record_file
@@ -31,10 +31,6 @@ _LAYOUT_FIELDS = (
     "keeps_errors",
     "expected",
     "is_background_cell",
-    "collected",
-    "loop",
-    "created",
-    "function",
 )
 
 
@@ -135,7 +131,8 @@ class RunWriter:
                 run=run,
                 details=details,
                 owner=ProcessIdentity.current(),
-                layout={name: getattr(self._layout, name) for name in _LAYOUT_FIELDS},
+                layout={name: getattr(self._layout, name) for name in _LAYOUT_FIELDS}
+                | self._layout.kind.saved_fields(),
                 status=self._tracker.status.name,
                 notebook=self._destination.notebook,
                 driver=self._destination.driver,
@@ -165,7 +162,7 @@ class RunWriter:
         if share is not None:
             return size / share
         # A sum over a generator may have any size. The results of a map must at least fit into the memory.
-        is_unbounded = self._layout.has_only_writes and size > LARGE_LOOP_BYTES
+        is_unbounded = size > self._layout.kind.kept_bytes
         return math.inf if is_unbounded else size
 
     def append(self, record: FileRecord, *, is_copy: bool = False, share: float | None = 1.0) -> bool:

@@ -10,6 +10,7 @@ from rustray._base.model.runs import Run
 from rustray._base.text import clock, counted
 from rustray._cells.kernel.named_cells import CELLS, named_cells
 from rustray._cells.map_owner import saved_runs_of
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.results import MapResults
 from rustray._maps.state import MapState
 from rustray._runtime.client.notebook_identity import notebook_id
@@ -62,7 +63,7 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
         variables = [name]
     for variable in variables:
         space[variable] = MapResults[Any](state, state.layout.outputs.index(variable, 1))._as_list()
-    if state.layout.collected is not None:
+    if isinstance(state.layout.kind, LoopKind):
         named_cells(space)[name] = MapResults[Any](all_elements(loaded, run))._as_list()
     elif not variables:
         named_cells(space)[name] = MapResults[Any](state)._as_list()

@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 
 from rustray._maps.encoding import Item
+from rustray._maps.kinds import MAP
+from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Origin
 from rustray._maps.saved.records import Destination
 from rustray._maps.saved.writing import segments
-from rustray._maps.saved.writing import writer as writer_module
 from rustray._maps.saved.writing.portions import list_segments, load_values
 from rustray._maps.saved.writing.writer import RunWriter
 from rustray._runtime.fingerprints.files.verdicts import Evidence
@@ -30,7 +31,7 @@ def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RunStore:
 def new_writer(store: RunStore, total: int | None, *, has_ended: bool = False, loop: str = "") -> RunWriter:
     progress = {"total": total, "done": 2, "failed": 0}
     tracker: Any = SimpleNamespace(progress=progress, has_ended=has_ended, started=1.0, id="0" * 32)
-    layout = Layout("sum", total, outputs=("value",), loop=loop)
+    layout = Layout("sum", total, outputs=("value",), kind=LoopKind(loop) if loop else MAP)
     writer = RunWriter(Destination(store, "series", "", ""), layout, tracker)
     writer.folder.create()
     writer.exists = True
@@ -52,7 +53,7 @@ def test_a_run_asks_for_the_space_of_all_its_values(
     store: RunStore, monkeypatch: pytest.MonkeyPatch, run: dict[str, Any], later_mb: float
 ) -> None:
     asked = []
-    monkeypatch.setattr(writer_module, "LARGE_LOOP_BYTES", 1000)
+    monkeypatch.setattr("rustray._maps.loops.kind.LARGE_LOOP_BYTES", 1000)
     monkeypatch.setattr(RunStore, "make_space", lambda *_arguments, later, exempt: asked.append(later))
     writer = new_writer(store, **run)
     writer.append(FileRecord({}, [bytes(10**6)]), share=writer.share_of(1, is_cut=False))

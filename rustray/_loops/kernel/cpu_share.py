@@ -6,7 +6,6 @@ The share is a real request, so no node is overbooked. It is so small that all i
 from __future__ import annotations
 
 import dataclasses
-import os
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -14,7 +13,6 @@ from rustray._base.errors import RustRayError
 from rustray._base.model.options import TaskOptions
 from rustray._base.model.resources import CPU
 from rustray._base.wire.messages.queries import ListNodes
-from rustray._integrations.thread_pools import Threads, open_variables
 from rustray._runtime.client.session import Session
 
 MAX_INPUTS = 256
@@ -63,11 +61,3 @@ def with_cpu_share(session: Session, options: TaskOptions, inputs: int | None) -
     if share == 1:
         return options
     return dataclasses.replace(options, num_cpus=share, _sets_threads=True)
-
-
-def threads_of_share(session: Session, options: TaskOptions) -> Threads | None:
-    """Return what the workers must set for the options of `with_cpu_share`, or None."""
-    if not options._sets_threads:
-        return None
-    of_job = session.info.get("runtime_env") or {}
-    return Threads(int(options.num_cpus), open_variables({*os.environ, *of_job.get("env_vars", ())}))

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 
-from rustray._maps.records import Refusal
+from rustray._maps.kinds import FileCheck
+from rustray._maps.records import Outcome, Piece, Refusal
 from rustray._runtime.fingerprints.files.element_files import FileWrites
+from rustray._runtime.fingerprints.files.stamps import Stamps
 
 LOST_ROWS = (
     "One iteration has started the file {} anew, and another worker has appended to it, so it may have lost rows. "
@@ -25,11 +27,12 @@ OTHER_ORDER = (
 )
 
 
-class SharedFiles:
+class SharedFiles(FileCheck):
     """The files that the computed iterations of one loop have written. With `is_serial`, they never overlap."""
 
     def __init__(self, *, is_serial: bool) -> None:
         self._is_serial = is_serial
+        self._computed = 0
         # The workers, by path.
         self._truncating: dict[str, set[str]] = defaultdict(set)
         self._appending: dict[str, set[str]] = defaultdict(set)
@@ -38,6 +41,19 @@ class SharedFiles:
         self._read_backs: Counter[str] = Counter()
         self._most_read_back = ""
         self._with_lost_rows = ""
+
+    def add_piece(self, piece: Piece, outcome: Outcome) -> dict[int, Stamps]:
+        self._computed += len(piece.indices)
+        report = outcome.reads
+        if report is None or not report.own:
+            return {}
+        files = {}
+        for position, index in enumerate(piece.indices, piece.offset):
+            if position in report.own:
+                files[index] = report.own[position]
+            if position in report.writes:
+                self.add(report.worker, report.writes[position])
+        return files
 
     def add(self, worker: str, writes: FileWrites) -> None:
         """Record one iteration."""
@@ -55,8 +71,9 @@ class SharedFiles:
             if self._read_backs[path] > self._read_backs[self._most_read_back]:
                 self._most_read_back = path
 
-    def refusal(self, iterations: float) -> Refusal | None:
-        """Judge a loop that computes this many iterations. The number is infinite while it is unknown."""
+    def refusal(self, iterations: float | None = None) -> Refusal | None:
+        if iterations is None:
+            iterations = self._computed
         if self._with_lost_rows:
             return Refusal(LOST_ROWS.format(self._with_lost_rows))
         is_scratch_file = self._read_backs[self._most_read_back] > max(1, iterations / 2)
@@ -66,7 +83,6 @@ class SharedFiles:
         return None
 
     def note(self) -> str | None:
-        """Return the note for a loop that has ended without a refusal."""
         for path, count in self._appends.items():
             if count > 1:
                 return OTHER_ORDER.format(path)

@@ -27,8 +27,8 @@ class IdleCpus:
         self._has_inner_loop = has_inner_loop
         self._reserved = max(1.0, options.num_cpus or 0.0)
         self._has_share = options._sets_threads
-        has_other_limit = bool(options.num_gpus or options.max_concurrency)
-        self._is_due = bool(state.layout.loop) and not has_other_limit
+        has_other_limit = options.num_gpus or options.max_concurrency
+        self._is_due = not has_other_limit
 
     def check(self) -> None:
         state = self._state

@@ -23,7 +23,7 @@ REMOVED = (
     "If you still need it, run the cell again with --resume."
 )
 _NO_WRITES = (None, True)
-"""The value of an iteration without its writes: see `Layout.collected`."""
+"""The value of an iteration without its writes: see `LoopKind.collected`."""
 
 
 class FreedPiece(NamedTuple):

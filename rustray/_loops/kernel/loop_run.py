@@ -1,0 +1,104 @@
+"""Follows the run of a loop. Between the reports of its job, the kernel writes the finished iterations."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+from rustray._base.errors import OptionError, ResumeError
+from rustray._base.wire.messages.queries import GetResources
+from rustray._loops.kernel.feeder import LoopFeeder
+from rustray._loops.kernel.idle_cpus import IdleCpus
+from rustray._loops.kernel.seeds import NotebookSeeds
+from rustray._loops.kernel.short_iterations import SLOW_INPUTS, TOO_SHORT, LoopTimes, are_inputs_slow
+from rustray._maps.driver.run import MapRun
+from rustray._maps.driver.spec import OwnerSite, RunSpec
+from rustray._maps.loops.kind import LARGE_LOOP_BYTES
+from rustray._maps.records import Advice, Origin, Status
+from rustray._runtime.client.session import Session
+
+
+class LoopRun(MapRun):
+    """The run of a plain loop. `has_inner_loop` means that the workers' code contains a `for` statement.
+
+    Attributes
+    ----------
+    write_early
+        It is called after each report, and returns whether it has more to write. If it calls `MapState.set_written` for
+        large values, the owner drops these too. An iteration that a debugger repeats has None.
+    """
+
+    feeder_class = LoopFeeder
+    _feeder: LoopFeeder
+    write_early: Callable[[], bool] | None = None
+
+    def __init__(
+        self, session: Session, spec: RunSpec, site: OwnerSite, *, has_inner_loop: bool = False, **card: Any
+    ) -> None:
+        super().__init__(session, spec, site, **card)
+        self._idle_cpus = IdleCpus(
+            self.state,
+            self._options,
+            lambda: session.requests.query(GetResources()).total.get("CPU", 0),
+            has_inner_loop=has_inner_loop,
+        )
+        if isinstance(seeds := spec.work.global_seeds, NotebookSeeds):
+            seeds.begin(self.state, is_blocking=self._block)
+
+    def _follow(self) -> None:
+        if self.write_early is None or not self._block:
+            super()._follow()
+            return
+        state = self.state
+        loop = state.loop
+        kernel_s = 0.0
+        try:
+            while state.report.status is Status.RUNNING:
+                before = loop.written, loop.is_written_early
+                has_more = self.write_early()
+                # The job keeps small values for the next kernel.
+                is_large = state.result_bytes >= LARGE_LOOP_BYTES
+                if is_large and (loop.written, loop.is_written_early) != before:
+                    self._owner.drop_written(loop.written, is_writing=loop.is_written_early)
+                began = time.thread_time()
+                self.receive(0.0 if self._feed(has_unwritten=has_more) or has_more else self._wait_s())
+                kernel_s += time.thread_time() - began
+                self._note_slow_inputs()
+        finally:
+            if loop.is_written_early:  # after a restart of the kernel, the workers must not wait for it
+                self._owner.drop_written(loop.written, is_writing=False)
+        if state.is_success and state.done == state.counts[Origin.COMPUTED]:
+            times = LoopTimes(
+                iterations=state.done,
+                elapsed_s=state.elapsed_s,
+                workers_s=sum(state.seconds),
+                recording_s=loop.recording_s,
+                kernel_s=max(0.0, kernel_s - self._feeder.iterator_s),
+            )
+            if times.are_too_short:
+                state.note(Advice(TOO_SHORT))
+
+    def _note_slow_inputs(self) -> None:
+        if are_inputs_slow(reading_s=self._feeder.iterator_s, elapsed_s=self.state.elapsed_s):
+            self.state.note(Advice(SLOW_INPUTS))
+        else:  # the kernel has only read ahead
+            self.state.withdraw_note(SLOW_INPUTS)
+
+    def _show(self) -> None:
+        self._idle_cpus.check()
+        super()._show()
+
+    def _feed(self, *, has_unwritten: bool = False) -> bool:
+        if not has_unwritten:
+            self._feeder.raise_held_error()
+        return super()._feed()
+
+    def _stop_after(self, error: BaseException) -> None:
+        super()._stop_after(error)
+        if self.write_early and not isinstance(error, OptionError | ResumeError):
+            self.write_early()
+
+    def _end(self, problem: BaseException | None) -> None:
+        self.write_early = None  # it keeps variables alive, and a traceback may keep this object
+        super()._end(problem)
