@@ -92,7 +92,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class StoredValue:
-    """A placeholder for a value that stays in the object store until it is used. It is at `position` in an `Outcome`."""
+    """Stands for a value that stays in the object store until it is used. It is at `position` in an `Outcome`."""
 
     outcome: ObjectRef[Any]
     position: int

@@ -73,7 +73,6 @@ def remove_after_refusal(space: dict[str, Any], name: str, replay: Replay) -> st
     An older variable has other data too, and a `finally` may still need a file. So these are only named.
     """
     plan = replay.plan
-    assert plan is not None
     if not (replay.written or replay.writes.has_failed):
         return ""
     written = {variable for variable in space.keys() & plan.body.written_names if is_result(space[variable])}

@@ -244,7 +244,7 @@ def _new_run(
     identity = elements.replay.identity = work.subject.identity
     if map_options.resume:
         sources = replay.inputs.sources if replay.inputs else ()
-        waiting_table(shell.user_ns).replays.check_resume(identity, {*replay.growing, *sources})
+        waiting_table(shell.user_ns).replays.check_resume(identity, {*replay.plan.growing, *sources})
     work = dataclasses.replace(work, writes=elements.replay.planned(shell.user_ns))
     if elements.seeds:
         elements.seeds.choose(identity, cell.input, has_await=is_async)

@@ -40,7 +40,7 @@ class History(LocalNotebook):
     def _run_map(self, elements: CellElements) -> None:
         replay = elements.replay
         replay.identity = "cell"
-        self.replays.check_resume(replay.identity, replay.growing)
+        self.replays.check_resume(replay.identity, replay.plan.growing)
         build = elements.input.pack(MappedCell)
         worker = build(cloudpickle.loads(cloudpickle.dumps(elements.input.variables)))
         layout = Layout("loop", COUNT, outputs=("value",), kind=LoopKind("for", elements.body.collected))
