@@ -23,7 +23,9 @@ def _reduce_array(array: pyarrow.Array) -> Reduced:
     return array.__reduce_ex__(5)
 
 
-def is_text(array: pyarrow.Array | pyarrow.ChunkedArray) -> bool:
+def is_text(array: object) -> bool:
+    if not isinstance(array, pyarrow.Array | pyarrow.ChunkedArray):
+        return False
     return str(array.type) in ("large_string", "string", "string_view")
 
 

@@ -18,7 +18,6 @@ READ = 1
 WRITE = 2
 ERROR = 4
 
-REFUSED = "refused"  # the first word of the reason if a connection was closed because of the peer's data
 HANDSHAKE_TIMEOUT_S = 2.0
 SILENCE_TIMEOUT_S = 3.0  # a peer that has sent nothing for this time is considered lost
 PING_S = 0.5  # a ping is sent after this time without another message
@@ -59,6 +58,7 @@ class PeerConnection:
         self._on_open = on_open
         self._on_message = on_message
         self._on_closed = on_closed
+        self.is_refused = False
         self._mask = READ | WRITE | ERROR
         self.peer = peer
         self._now = now
@@ -96,6 +96,11 @@ class PeerConnection:
             self.close("the peer does not read its data")
         else:
             self._write()
+
+    def refuse(self, error: Exception) -> None:
+        """Close the connection because of the peer's data."""
+        self.is_refused = True
+        self.close(f"refused: {error}")
 
     def close(self, reason: str) -> None:
         if self.closed:
@@ -147,7 +152,7 @@ class PeerConnection:
         try:
             messages = self._link.receive(data)
         except (LinkRefused, ValueError, EOFError, TypeError) as error:  # marshal raises the last three
-            self.close(f"{REFUSED}: {error}")
+            self.refuse(error)
             return
         self._write()
         if self._link.established and not was_established and not self.closed:

@@ -25,7 +25,7 @@ from typing import Any
 from rustray._base.errors import ClusterStartError
 from rustray._base.wire.security import Security, split_address
 from rustray._cluster.consensus.journal import VOTES, Disk, Entry, Journal, index_of, term_of
-from rustray._cluster.consensus.links import ERROR, READ, REFUSED, PeerConnection, SecureLink
+from rustray._cluster.consensus.links import ERROR, READ, PeerConnection, SecureLink
 from rustray._cluster.consensus.membership import BLANK, HelloRefused, Membership, PeerHello
 from rustray._cluster.consensus.pysyncobj import Raft, TCPNode, Transport
 from rustray._cluster.consensus.tls import Contexts, create_contexts
@@ -195,7 +195,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
     def _on_closed(self, connection: PeerConnection, reason: str) -> None:
         self._unauthenticated.discard(connection)
         address = connection.peer
-        self._log_problem(address or UNAUTHENTICATED, reason)
+        self._log_problem(address or UNAUTHENTICATED, reason, is_refusal=connection.is_refused)
         peer = self._peers.get(address)
         if peer is None or peer.connection is not connection:
             return
@@ -207,11 +207,11 @@ class RaftTransport(Transport):  # type: ignore[misc]
             if self._raft.leader_address == address:
                 self._raft.expect_election()
 
-    def _log_problem(self, peer: str, text: str) -> None:
+    def _log_problem(self, peer: str, text: str, *, is_refusal: bool = False) -> None:
         """Log why there is no connection, but not again at each attempt. Only a refusal is a warning."""
         if self._logged.get(peer) != text:
             self._logged[peer] = text
-            level = logging.WARNING if text.startswith(REFUSED) else logging.INFO
+            level = logging.WARNING if is_refusal else logging.INFO
             _log.log(level, "head %s: no connection to %s: %s", self._membership.address, peer, text)
 
     # -- received messages
@@ -234,7 +234,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         try:
             is_new = membership.on_hello(hello)
         except HelloRefused as refused:
-            connection.close(f"{REFUSED}: {refused}")
+            connection.refuse(refused)
             return
         if connection in self._unauthenticated:
             self._unauthenticated.discard(connection)

@@ -72,7 +72,7 @@ def _numpy_scalar(kind: _NumPyType, data: bytes) -> object:
 
 class _Outline(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> object:
-        if module.startswith("pathlib") and name.endswith("PosixPath"):
+        if module.startswith("pathlib") and name in ("PosixPath", "PurePosixPath"):
             return pathlib.PosixPath
         if (module, name) == ("builtins", "range"):
             return range

@@ -51,6 +51,8 @@ class Verdict(NamedTuple):
         The names with which the option `ignore` would make the verdict `SAME`.
     inputs
         If the file counts only because of its folder, the `Manifest.inputs`.
+    has_other_writes
+        Whether the variables into which a loop writes are among the differences.
     """
 
     state: State
@@ -58,6 +60,7 @@ class Verdict(NamedTuple):
     is_inferred: bool = False
     names: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()
+    has_other_writes: bool = False
 
 
 SAME = Verdict(State.SAME)

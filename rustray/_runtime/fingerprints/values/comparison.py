@@ -173,7 +173,9 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
     state = State.IN_DOUBT
     if changes:
         state = State.CHANGED
-    return Verdict(state, listed(changes + doubts), names=names_for(parts))
+    return Verdict(
+        state, listed(changes + doubts), names=names_for(parts), has_other_writes=COLLECTED in parts
+    )
 
 
 def differs_only_inside(old: bytes, new: bytes) -> bool:

@@ -70,9 +70,7 @@ def as_list(column: Any) -> list[Any]:
 
 def is_arrow_text(value: Any, name: str) -> bool:
     """Return whether a value is an Arrow array of strings, with or without chunks. `name` is the name of its class."""
-    return (
-        name.startswith("pyarrow.lib.") and name.endswith("Array") and integration("pyarrow").is_text(value)
-    )
+    return name.startswith("pyarrow.lib.") and integration("pyarrow").is_text(value)
 
 
 def is_polars_table(name: str) -> bool:
