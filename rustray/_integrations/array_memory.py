@@ -68,14 +68,6 @@ def share_memory(first: Any, second: Any) -> bool:
         return True
 
 
-def byte_range(memory: Any) -> range:
-    """Return the addresses from the first to the last byte of a result of `memory_of`."""
-    address = memory.__array_interface__["data"][0]
-    spans = [(length - 1) * stride for length, stride in zip(memory.shape, memory.strides, strict=True)]
-    start = address + sum(span for span in spans if span < 0)
-    return range(start, start + sum(map(abs, spans)) + memory.itemsize)
-
-
 def have_other_items(first: Any, second: Any) -> bool:
     """Return whether two results of `memory_of` are known to differ. Python objects are not compared."""
     if first.dtype.hasobject:

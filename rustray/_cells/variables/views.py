@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations import class_name
+from rustray._integrations.array_copies import bounds_of
 from rustray._integrations.array_memory import (
     arrays_of,
-    byte_range,
     have_other_items,
     memory_of,
     share_memory,
@@ -81,7 +81,7 @@ def view_pairs(sent: Mapping[str, object], unchanged: Mapping[str, object]) -> l
     if not views:
         return []
     views |= _views_in(unchanged)
-    ranges = {path: byte_range(view.memory) for path, view in views.items()}
+    ranges = {path: range(*bounds_of(view.memory)) for path, view in views.items()}
 
     def is_pair(path: Path, other: Path) -> bool:
         if path[0] == other[0] or views[path].array is views[other].array:

@@ -220,7 +220,7 @@ class LoopOutput:
                 self._taken += self._buffer.take_ready()
             while self._taken:
                 entry = self._taken.popleft()
-                if not self._state.is_repeated_warning(entry.printed):
+                if not self._state.warnings.is_repeated(entry.printed):
                     self._writer.add(self._heading(entry))
                     self._writer.add(
                         self._transcript.take(entry.arrived, entry.printed.kind, entry.printed.text)
