@@ -42,7 +42,7 @@ def inspect_serializability(
     from rustray._pickling.serialization.unpicklable import find_unpicklable
 
     name = name or str(getattr(base_obj, "__qualname__", type(base_obj).__name__))
-    path, reason, part, parent = find_unpicklable(base_obj)
+    path, reason, part, parent, _variable = find_unpicklable(base_obj)
     if not reason:
         print(f"{name} can be sent to tasks.", file=print_file)
         return True, set()

@@ -135,6 +135,8 @@ class OutOfMemoryError(RustRayError):
 class ActorError(RustRayError):
     """The actor `actor_id` did not answer a call, or could not be found or created. The id is hexadecimal."""
 
+    _reason = ""  # the message without the name of the actor, if that is known
+
     def __init__(self, message: str, *, actor_id: bytes | None = None) -> None:
         super().__init__(message)
         self.actor_id = None if actor_id is None else actor_id.hex()
@@ -142,6 +144,12 @@ class ActorError(RustRayError):
 
 class ActorDiedError(ActorError):
     """The actor has ended permanently: it was killed, its `__init__` failed, or it has no restarts left."""
+
+    @classmethod
+    def _of(cls, name: str, reason: str, actor_id: bytes) -> ActorDiedError:
+        error = cls(f"Actor {name} is dead: {reason}", actor_id=actor_id)
+        error._reason = reason
+        return error
 
 
 class ActorUnavailableError(ActorError):
@@ -226,6 +234,7 @@ class SerializationError(RustRayError, TypeError, ValueError):
 
     _unsendable: Unsendable | None = None
     _is_input = False
+    _variable = ""  # if the value is a dict of variables, the variable with which `path` begins
 
     def __init__(self, message: str, *, path: str = "", reason: str = "", library: str = "") -> None:
         super().__init__(message)

@@ -43,12 +43,12 @@ def signal_handlers(handlers: Mapping[signal.Signals, Handler]) -> Iterator[None
 
 
 @contextlib.contextmanager
-def delaying_interrupts(*, only_first: bool = False) -> Iterator[None]:
-    """Let Ctrl-C or the stop button take effect only after the block. With `only_first`, a second one acts at once."""
+def delaying_interrupts() -> Iterator[None]:
+    """Let Ctrl-C or the stop button take effect only after the block. A second one acts at once."""
     received: list[int] = []
 
     def delay(number: int, _frame: object) -> None:
-        if received and only_first:
+        if received:
             raise KeyboardInterrupt
         received.append(number)
 

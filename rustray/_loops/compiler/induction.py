@@ -69,4 +69,4 @@ def with_inductions(clause: MapClause, inductions: list[InductionVariable]) -> M
     if not inductions:
         return clause
     names = [induction.name for induction in inductions]
-    return MapClause(f"({', '.join(names)}, {clause.target})", (*names, *clause.names), clause.iterable)
+    return MapClause(f"({', '.join(names)}, {clause.target})", (*names, *clause.names))

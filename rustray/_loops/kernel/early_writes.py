@@ -86,7 +86,7 @@ class EarlyWrites:
         if writes.phase is not Phase.EARLY:
             return False
         # Nothing could repair a half-written iteration. But a second interrupt must end an ordered line that hangs.
-        with delaying_interrupts(only_first=True):
+        with delaying_interrupts():
             try:
                 if self._is_ready(state.loop.written):
                     rows = rows_of(state, state.layout.name, self._portion())

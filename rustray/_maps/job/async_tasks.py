@@ -185,7 +185,7 @@ class AsyncTasks(BatchTasks):
                 return events.BatchSetupFailed(batch, packed)
             # The user has not created an actor, so the error speaks of a worker.
             name = self._request.layout.name
-            reason = str(error).removeprefix(f"Actor {name} is dead: ")
+            reason = error._reason or error
             event.error = pack_system_error(
                 WorkerCrashedError(f"The worker that ran {name}() has ended: {reason}")
             )

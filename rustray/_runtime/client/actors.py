@@ -596,9 +596,8 @@ def _error_of_calls(message: ActorDead, name: str) -> bytes:
     """Return the packed error that the calls of a dead actor raise. `name` is the name of its class."""
     cause = message.error
     if cause is None:
-        text = f"Actor {name} is dead: {message.reason}"
-        return error_packing.pack_system_error(ActorDiedError(text, actor_id=message.actor))
+        return error_packing.pack_system_error(ActorDiedError._of(name, message.reason, message.actor))
     if not message.in_constructor:
         return cause
-    text = f"Actor {name} is dead: its constructor failed. {error_packing.error_text(cause)}"
-    return error_packing.pack_system_error(ActorDiedError(text, actor_id=message.actor), cause)
+    reason = f"its constructor failed. {error_packing.error_text(cause)}"
+    return error_packing.pack_system_error(ActorDiedError._of(name, reason, message.actor), cause)

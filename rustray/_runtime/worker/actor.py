@@ -93,7 +93,7 @@ class ConcurrentCalls(ABC):
         # could delay this end. In this case, the caller receives the error now. Callers of TERMINATE always wait.
         answers_now = end.code == 0 and len(self.running) > 1 and not task.name.endswith(TERMINATE)
         if answers_now and isinstance(task.channel, ResultSender):
-            error = ActorDiedError(f"Actor {self.host.name} is dead: {end.text}", actor_id=self.host.id)
+            error = ActorDiedError._of(self.host.name, end.text, self.host.id)
             failure = TaskFailure(error_packing.pack_system_error(error), is_intended=True)
             task.channel.answer(TaskAnswer(task.number, failure), 0.0)
         task.channel.flush()
