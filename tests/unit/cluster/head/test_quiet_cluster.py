@@ -22,13 +22,13 @@ def test_a_head_with_leases_ticks_rarely_until_the_next_change() -> None:
 
 def test_the_head_advances_the_clock_of_a_run_and_sends_no_needless_answer() -> None:
     bench = Bench()
-    run = Run("a", "map", "f", "n.ipynb", "running", started=0.0, seconds=2.0)
+    run = Run("a", "map", "f", "n.ipynb", "running", started=0.0, seconds=2.0, remaining_s=10.0)
     bench.send(Ask(0, ReportRuns([RunReport(run, None, job=1, namespace="ns")]), DRIVER))
     assert bench.received() == []
     bench.now += 7.0
     bench.send(Ask(1, ListRuns(), DRIVER))
     (answer,) = bench.received()
-    assert answer.message.value == [run._replace(seconds=9.0)]
+    assert answer.message.value == [run._replace(seconds=9.0, remaining_s=3.0)]
 
 
 def test_nodes_learn_in_time_that_a_view_still_asks() -> None:
