@@ -59,7 +59,8 @@ def test_the_magic_lists_shows_and_stops_runs(kernel: Notebook, tmp_path: Path) 
     for name, options in ("plain", ""), ("mapped", "--map --keep-errors"), ("ranked", "-w space"):
         cell = kernel.start(f"%%remote --name {name} {options}\nfor n in [1]: _ = gate.wait()")
         stop_run(run_named(name, "running"))
-        assert kernel.finish(cell).error
+        shown = kernel.finish(cell)
+        assert shown.error and "run_cell_magic" not in shown.error
         run_named(name, "stopped")
     kernel.run("%%remote -b --name inside -w space\ngate.wait()")
     space = run_named("space", "alive")
