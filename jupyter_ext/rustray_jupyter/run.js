@@ -6,6 +6,7 @@ export {}; // this is a module, so it may use `await` at its top level
 const config = JSON.parse(document.getElementById("config").textContent);
 const INTERVAL_MS = 2000;
 const REQUEST_TIMEOUT_MS = 30000;
+const CHAR_PX = 7;
 
 document.querySelector("main").innerHTML = `
 <style>
@@ -118,6 +119,16 @@ function showChoices(id, names, chosen) {
   if (select.value !== chosen) select.value = chosen;
 }
 
+// Return as much of each bar's name as fits into it, at the present width and zoom. "rate=0.1" may become "0.1".
+function barLabels(bars) {
+  const { inner_width, x_range } = Bokeh.documents.at(-1).get_model_by_name("timeline");
+  const shownSeconds = x_range.have_updated_interactively ? x_range.end - x_range.start : Math.max(...bars.end);
+  return bars.input.map((name, at) => {
+    const room = (inner_width * (bars.end[at] - bars.start[at])) / shownSeconds;
+    return [name, name.split("=").at(-1)].find((text) => CHAR_PX * text.length < room) ?? "";
+  });
+}
+
 async function showResults(results) {
   part("results").hidden = !results;
   if (!results) return;
@@ -131,6 +142,7 @@ async function showResults(results) {
     views = await Bokeh.embed.embed_item(results.figures, part("plots"));
     drawing = results.drawing;
   }
+  results.sources.bars.label = barLabels(results.sources.bars);
   for (const [name, columns] of Object.entries(results.sources)) {
     // JSON has no NaN, and Bokeh would draw null as 0.
     const entries = Object.entries(columns).map(([key, cells]) => [key, cells.map((cell) => cell ?? NaN)]);

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from playwright.sync_api import Page, expect
 
@@ -34,6 +36,7 @@ for x, label in enumerate(["{TAG}"] * 7):
     rows.append({{"{TAG}": energy(x), "twice": 2 * x}})
 print("collected", len(rows))"""
 POINTS = "() => Bokeh.documents.at(-1)?.get_model_by_name('points').data.y0.toSorted((a, b) => a - b).join()"
+LABELS = "() => Bokeh.documents.at(-1).get_model_by_name('bars').data.label.join()"
 
 
 def test_a_loop_shows_its_results_and_skips_its_stragglers(lab: Lab, page: Page) -> None:
@@ -55,6 +58,10 @@ def test_a_loop_shows_its_results_and_skips_its_stragglers(lab: Lab, page: Page)
     eventually(lambda: frame.evaluate(POINTS) == "0,1,25,36")
     tab.locator("#y").select_option("twice")
     eventually(lambda: frame.evaluate(POINTS) == "0,2,10,12")
+    eventually(lambda: "x=4 label=" in frame.evaluate(LABELS))
+    page.set_viewport_size({"width": 560, "height": 860})  # now only the end of a name fits into its bar
+    eventually(lambda: "x=4 label=" not in frame.evaluate(LABELS))
+    page.set_viewport_size({"width": 1280, "height": 860})
     assert tab.locator("img[src=x]").count() == loop.locator("img[src=x]").count() == 0
 
     for name in "x=2", "x=3":  # the second one ignores the interrupt
@@ -63,7 +70,7 @@ def test_a_loop_shows_its_results_and_skips_its_stragglers(lab: Lab, page: Page)
         row.get_by_role("button", name="Really skip?").click()
         expect(row).to_have_count(0)
     expect(tab.locator("#title")).to_contain_text("4 of 7 done, 2 failed, 1 running")
-    expect(tab.locator("#body")).to_contain_text("skipped after")
+    expect(tab.locator("#body")).to_contain_text(re.compile(r"skipped after [^,]*, at .* in energy"))
     tab.get_by_role("button", name="Stop").click()
     tab.get_by_role("button", name="Really stop?").click()
     expect(tab.locator("#title")).to_contain_text("stopped after")

@@ -21,8 +21,6 @@ from rustray._ui.dashboard.runs import RunView
 
 Source = Mapping[str, Sequence[object]]
 MAX_LISTED = 200
-LINE_CHARS = 150
-"""About this many characters fit across the timeline."""
 
 
 class Scale(NamedTuple):
@@ -30,13 +28,17 @@ class Scale(NamedTuple):
 
     name: str
     kind: str
+    starts_at_zero: bool = False
 
     @classmethod
-    def of(cls, column: Column) -> Scale:
+    def of(cls, column: Column, *, is_time: bool = False) -> Scale:
+        """An axis of times starts at zero. Otherwise it would enlarge the noise of equal times."""
         if column.kind is Kind.DATE:
             return cls(column.name, "datetime")
         numbers = [number for number in column.numbers if number is not None]
-        return cls(column.name, "log" if is_logarithmic(numbers) else "linear")
+        if is_logarithmic(numbers):
+            return cls(column.name, "log")
+        return cls(column.name, "linear", starts_at_zero=is_time)
 
 
 class Drawing(NamedTuple):
@@ -88,7 +90,7 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
         marks["marker"] = ["x" if samples[at].has_failed else "dash" for at in marked]
         sources[f"marks{number}"] = marks
     return PageData(
-        Drawing(Scale.of(x), tuple(map(Scale.of, ys))),
+        Drawing(Scale.of(x), tuple(Scale.of(y, is_time=y is table.time) for y in ys)),
         choices=list(reversed(choices)),
         sources=sources,
         notes_html=" ".join(notes_of(preview, table)),
@@ -144,14 +146,7 @@ def _bars(samples: Sequence[Sample], running: Sequence[RunningInput], now: float
         bars.append(_Bar(element.started, now, lane, element.name, colours.RUNNING))
     source = {name: [getattr(bar, name) for bar in bars] for name in _Bar._fields}
     source["time"] = [duration(max(0.0, bar.end - bar.start)) for bar in bars]
-    source["label"] = [_label(bar, now) for bar in bars]
     return source
-
-
-def _label(bar: _Bar, whole_s: float) -> str:
-    """Return as much of a bar's name as fits into it."""
-    room = LINE_CHARS * (bar.end - bar.start) / max(whole_s, 1e-3)
-    return next((text for text in (bar.input, bar.input.rpartition("=")[2]) if len(text) < room), "")
 
 
 def _slowest_html(samples: Sequence[Sample]) -> str:

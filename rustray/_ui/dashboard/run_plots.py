@@ -9,6 +9,7 @@ from bokeh.core.properties import value
 from bokeh.embed import json_item
 from bokeh.models import (
     BasicTicker,
+    BasicTickFormatter,
     ColumnDataSource,
     DataRange1d,
     HoverTool,
@@ -25,6 +26,9 @@ from rustray._ui.dashboard.run_page import Drawing
 TOOLS = "box_zoom,wheel_zoom,pan,reset"
 TOOLTIP = [("input", "@input"), ("row", "@row")]
 PER_ROW = 3
+X_TICKS = 4
+PLAIN_DIGITS = 7
+"""A tick with more digits gets an exponent. By default, Bokeh writes 200000 as 2.000e+5."""
 
 
 def _source(name: str, *columns: str) -> ColumnDataSource:
@@ -62,6 +66,12 @@ def item(drawing: Drawing) -> dict[str, Any]:
         )
         dots = plot.scatter("x", f"y{number}", source=points, color="colour", size=6)
         plot.y_range.update(renderers=[dots])
+        if y.starts_at_zero:
+            plot.y_range.update(start=0)
+        plot.xaxis.ticker.desired_num_ticks = X_TICKS
+        for axis, scale in (plot.xaxis, drawing.x), (plot.yaxis, y):
+            if scale.kind == "linear":
+                axis.formatter = BasicTickFormatter(power_limit_high=PLAIN_DIGITS)
         # A failure has no y, so its mark stays at the bottom at each zoom.
         plot.extra_y_ranges = {"marks": Range1d(start=0, end=1, bounds=(0, 1), min_interval=1)}
         plot.extra_y_scales = {"marks": LinearScale()}
@@ -87,7 +97,7 @@ def item(drawing: Drawing) -> dict[str, Any]:
 
 def _timeline() -> figure:
     source = _source("bars", "start", "end", "lane", "input", "colour", "time", "label")
-    plot = _plot("Timeline, with a line for each worker", "time since the start", height=200)
+    plot = _plot("Timeline, with a line for each worker", "time since the start", height=200, name="timeline")
     plot.x_range.update(start=0)
     plot.y_range.update(flipped=True)
     plot.yaxis.visible = plot.ygrid.visible = False

@@ -26,7 +26,8 @@ VIEW = RunView(
 
 def test_the_page_has_points_marks_and_bars() -> None:
     data = page_data(VIEW)
-    assert data.drawing == (Scale("day", "datetime"), (Scale(TAG, "linear"), Scale("time (s)", "linear")))
+    time = Scale("time (s)", "linear", starts_at_zero=True)
+    assert data.drawing == (Scale("day", "datetime"), (Scale(TAG, "linear"), time))
     sources = json.loads(json.dumps(data.sources, allow_nan=False))
     assert sources["points"]["x"][0] == 86_400_000 and sources["points"]["y0"] == [1, None, None]
     assert sources["marks0"]["marker"] == ["dash", "x"]
