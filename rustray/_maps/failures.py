@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import os
 import re
 import reprlib
@@ -10,7 +11,7 @@ from numbers import Number
 from typing import NamedTuple
 
 from rustray._base.errors.error_packing import error_text, read_summary
-from rustray._base.errors.short_values import rounded
+from rustray._base.errors.short_values import date_text, rounded
 from rustray._base.text.code import ErrorKind, kind_of, short_traceback
 from rustray._maps.records import Point
 from rustray._runtime.client.losses import error_line
@@ -33,6 +34,8 @@ def label(value: object) -> str:
     if isinstance(value, str | os.PathLike):
         text = " ".join(str(value).splitlines())
         return text if len(text) <= MAX_LABEL else "…" + text[1 - MAX_LABEL :]
+    if isinstance(value, datetime.date):
+        return date_text(value.isoformat())
     if type(value) is Point:
         return f"({', '.join(f'{name}={label(part)}' for name, part in value.items())})"
     if type(value) is tuple and 1 < len(value) <= 6:

@@ -52,6 +52,11 @@ def rounded(value: Any, depth: int = 2) -> object:
     return kind(rounded(part, depth - 1) for part in value)
 
 
+def date_text(iso_date: str) -> str:
+    """Return a text such as "2024-03-01" or "2024-03-01 12:30:00". The missing date "NaT" stays as it is."""
+    return re.sub(r"(?<=\d)T", " ", iso_date.removesuffix("T00:00:00"))
+
+
 def named(pairs: Iterable[tuple[str, object]], depth: int = 2) -> list[str]:
     """Return "name=value" for each pair, or only the value if the name is "". Secrets are hidden."""
     texts = []

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 MAX_TICKS = 5
+MARGIN = 0.02
+"""A tick may be this share of the range outside it, so that numbers from 0.001 to 0.999 get the ticks 0 and 1."""
 LOG_RATIO = 100
 """An axis may be logarithmic if its largest number is this many times its smallest."""
 LIMIT = 1e300
@@ -53,7 +55,9 @@ def number_axis(numbers: Sequence[float]) -> Axis:
         step = max(1.0, step)
     if math.floor(high / step) <= math.ceil(low / step):  # one tick gives no scale
         step = _round_step(step / 2.5)
-    ticks = [count * step for count in range(math.ceil(low / step), math.floor(high / step) + 1)]
+    margin = MARGIN * (high - low)
+    first, last = math.ceil((low - margin) / step), math.floor((high + margin) / step)
+    ticks = [count * step for count in range(first, last + 1)]
     return Axis(low, high, [(tick, _label(tick, step, max(abs(low), abs(high)))) for tick in ticks])
 
 

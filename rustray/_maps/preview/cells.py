@@ -11,7 +11,7 @@ from itertools import islice
 from pathlib import PurePath
 from typing import Any
 
-from rustray._base.errors.short_values import is_secret, short
+from rustray._base.errors.short_values import date_text, is_secret, short
 from rustray._base.model.previews import Cell
 
 MAX_COLUMNS = 12
@@ -42,10 +42,10 @@ def cell_of(value: Any) -> Cell:
     if isinstance(value, str | PurePath):
         return _shortened(os.fspath(value))
     if isinstance(value, datetime.date):
-        return value.isoformat().removesuffix("T00:00:00").replace("T", " ")
+        return date_text(value.isoformat())
     if kind.__module__.partition(".")[0] in _ARRAY_LIBRARIES and getattr(value, "shape", None) == ():
         if getattr(value.dtype, "kind", "") in ("M", "m"):  # `item` may return the nanoseconds
-            return str(value).partition(".")[0].removesuffix("T00:00:00").replace("T", " ")
+            return date_text(str(value).partition(".")[0])
         value = value.item()
     if isinstance(value, float | Decimal):
         return float(value)

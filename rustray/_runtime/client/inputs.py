@@ -1,11 +1,12 @@
 """Shows the input of a task in one line, for `explain` and the dashboard.
 
 The owner of a task has only pickles. Their imports and constructors do not run, because an inspection must not change
-or block anything. Only builtin values, paths and NumPy's scalars are restored. Other objects appear as their classes.
+or block anything. Only builtin values, paths, dates and NumPy's scalars are restored. Others appear as their classes.
 """
 
 from __future__ import annotations
 
+import datetime
 import functools
 import io
 import pathlib
@@ -17,6 +18,7 @@ from typing import Any
 
 from rustray._base.errors.short_values import MAX_ITEMS, named
 from rustray._base.wire.messages.tasks import Call, Pickled, Plain, Stored, Value
+from rustray._integrations import pandas_timestamps
 from rustray._runtime.client.records import Task, with_dependencies
 
 MAX_PICKLE = 4096
@@ -70,12 +72,23 @@ def _numpy_scalar(kind: _NumPyType, data: bytes) -> object:
     return number
 
 
+def _local_time(state: Any, _zone: object = None) -> datetime.datetime:
+    """Return the time of a pickled `datetime` in its own zone. The zone itself may be of any class."""
+    return datetime.datetime(state)  # type: ignore[call-arg]
+
+
 class _Outline(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> object:
         if module.startswith("pathlib") and name in ("PosixPath", "PurePosixPath"):
             return pathlib.PosixPath
         if (module, name) == ("builtins", "range"):
             return range
+        if (module, name) == ("datetime", "date"):
+            return datetime.date
+        if (module, name) == ("datetime", "datetime"):
+            return _local_time
+        if (module, name) == pandas_timestamps.PICKLED_AS:
+            return pandas_timestamps.as_datetime
         if module.startswith("rustray.") and name == "Point":  # an input of `rustray.grid`
             return dict
         if (module, name) == ("numpy", "dtype"):

@@ -13,6 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import rustray
@@ -64,7 +65,8 @@ def test_an_error_of_the_iterator_is_a_failure():
 
 def test_a_running_map_shows_its_errors_and_can_be_stopped(tmp_path):
     gate = Gate(tmp_path / "gate")
-    results = rustray.map(lambda n: (1 / n, gate.wait()), [0, 1], name="listed stop", block=False)
+    inputs = list(np.arange(2))
+    results = rustray.map(lambda n: (1 / int(n), gate.wait()), inputs, name="listed stop", block=False)
     eventually(lambda: run_named("listed stop", "running").failed)
     run = run_named("listed stop", "running")
     assert details_of(run).failures[0].source == "n=0"
@@ -181,7 +183,7 @@ def test_the_usage_names_a_point_of_a_grid_and_counts_killed_tasks():
 
     rustray.map(fit, rustray.grid(size=[300, 0]), name="killed", max_retries=0, errors="keep")
     line = usage_text(run_named("killed", "failed").usage)
-    assert line.endswith("({'size': 300}), without 1 killed task"), line
+    assert line.endswith("(size=300), without 1 killed task"), line
 
 
 def test_programs_and_async_elements_count_for_the_cpu_time():

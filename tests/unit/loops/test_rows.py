@@ -159,6 +159,7 @@ def test_cells_are_numbers_and_short_texts() -> None:
 
     given = {"day": datetime.date(2024, 3, 1), "at": np.datetime64("2024-03-01T12:30"), "api_key": "s3"}
     row = {"n": np.int64(3), "huge": 10**400, "array": np.ones(3), "text": "t" * 500, "own": Broken()}
+    row["no date"] = np.datetime64("NaT", "s")
     (sample,) = preview_of([("rows.append(_0)", row)], inputs=[given]).samples
     assert sample.inputs == {"day": "2024-03-01", "at": "2024-03-01 12:30", "api_key": "<hidden>"}
     assert sample.values == {
@@ -167,6 +168,7 @@ def test_cells_are_numbers_and_short_texts() -> None:
         "array": "<ndarray 3>",
         "text": "…" + "t" * 39,
         "own": "<Broken>",
+        "no date": "NaT",
     }
 
 

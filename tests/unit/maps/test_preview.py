@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import math
 import random
 import re
@@ -10,11 +11,14 @@ import time
 from array import array
 from collections.abc import Sequence
 
+import pandas as pd
 import pytest
 
 from rustray._base.errors.error_packing import pack_error
 from rustray._base.model.previews import Preview, Sample, thinned
 from rustray._maps.driver.card import MapCard
+from rustray._maps.encoding import encode
+from rustray._maps.input_names import name_of
 from rustray._maps.job.events import DeliverElements
 from rustray._maps.preview import card_part
 from rustray._maps.preview.axes import number_axis
@@ -119,9 +123,10 @@ def test_the_axis_is_the_input_that_varies_most_and_an_inner_loop_gets_colours()
 @pytest.mark.parametrize(
     ("numbers", "labels"),
     [
-        ([0.0059, 1.0], "0.2 0.4 0.6 0.8 1.0"),
+        ([0.05, 1.0], "0.2 0.4 0.6 0.8 1.0"),
+        ([0.0003, 0.9995], "0 0.2 0.4 0.6 0.8 1.0"),
         ([0, 1], "0 1"),
-        ([0, 999_999], "0 200,000 400,000 600,000 800,000"),
+        ([0, 999_999], "0 200,000 400,000 600,000 800,000 1,000,000"),
         ([1e-5, 1e-4, 1e-3, 0.01], "1e-05 0.0001 0.001 0.01"),
         ([-76.40231, -76.40217], "-76.40230 -76.40225 -76.40220"),
         ([0.3, 0.1 + 0.2], "0.3"),
@@ -149,6 +154,22 @@ def test_the_owner_places_the_samples_and_describes_a_crashed_element() -> None:
         Sample(12, {}, {"y": 1}, 1.0, ended=6.0),
         Sample(16, {"x": 0.4}, {}, None, has_failed=True, ended=9.5),
     ]
+
+
+@pytest.mark.parametrize(
+    ("given", "text"),
+    [
+        (datetime.date(2024, 3, 1), "2024-03-01"),
+        (datetime.datetime.fromisoformat("2024-03-01 12:30"), "2024-03-01 12:30:00"),
+        (pd.Timestamp("2024-03-01"), "2024-03-01"),
+        (pd.Timestamp("2024-03-01 12:30", tz="UTC").as_unit("ns"), "2024-03-01 12:30:00+00:00"),
+    ],
+)
+def test_the_owner_and_the_card_name_a_date(given: object, text: str) -> None:
+    chunk = Chunk([], [], indices=[0], items=[encode(given, "an input")], is_plain=False)
+    (running,) = PreviewCollector(["day"]).running([RunningElement(0, 7.0, "")], {0: chunk}, now=9.0)
+    assert running.name == f"day={text}"
+    assert name_of(given, ["day"], 0) == text
 
 
 def test_an_element_is_named_after_twice_the_median_and_after_a_stop() -> None:
