@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import re
 
+import nbformat
 import pytest
+from nbformat.v4 import new_code_cell, new_notebook, new_output
 from playwright.sync_api import Page, expect
 
 from rustray import clusters
+from rustray._maps.preview.axes import number_axis
+from rustray._maps.preview.plot import Plot
 from tests.support import eventually
 
 from .lab import Lab
@@ -82,3 +86,14 @@ def test_a_loop_shows_its_results_and_skips_its_stragglers(lab: Lab, page: Page)
     expect(output_of(loop).last).to_contain_text("collected 7")
     expect(loop).to_contain_text("4 from the earlier run, 3 computed")
     page.evaluate("() => jupyterapp.serviceManager.sessions.shutdownAll()")
+
+
+def test_an_untrusted_notebook_shows_no_remains_of_a_plot(lab: Lab, page: Page) -> None:
+    axis = number_axis([0, 1])
+    plot = Plot("energy", "x", axis, axis, series=[]).svg()
+    card = new_output("display_data", {"text/html": f"<b>saved</b>{plot}"})
+    nbformat.write(new_notebook(cells=[new_code_cell(outputs=[card])]), lab.notebooks / "untrusted.ipynb")
+    page.goto(lab.page("untrusted", "untrusted.ipynb"))
+    output = page.locator(".jp-OutputArea-output")
+    expect(output.get_by_text("saved")).to_be_visible()
+    expect(output.get_by_text("energy")).to_be_hidden()

@@ -65,10 +65,12 @@ class Plot(NamedTuple):
         crosses = (f"M{across(x) - 4} {BOTTOM - 4}l8 8m0-8l-8 8" for x in self.failed)
         parts.append(_path(crosses, colours.FAILED, 'stroke-width="2"'))
         description = escape(f"{self.title} against {self.x_name}")
-        return (
+        picture = (
             f'<svg width="{WIDTH}" height="{HEIGHT}" role="img" aria-label="{description}" font-size="11" '
-            f'fill="currentColor" style="flex:none">{"".join(parts)}</svg>'
+            f'fill="currentColor">{"".join(parts)}</svg>'
         )
+        # In a notebook that is not trusted, Jupyter removes the tags of SVG. The labels would remain as one long word.
+        return f'<div style="flex:none;font-size:0px">{picture}</div>'
 
 
 def _x_labels(ticks: Sequence[tuple[int, str]]) -> list[str]:
