@@ -28,6 +28,8 @@ def test_the_first_notebooks(address: str, name: str) -> None:
     text = "\n".join(_texts(notebook))
     for expected in EXPECTED[name]:
         assert expected in text
+    if name == "quickstart":
+        assert "rate against position" in nbformat.writes(notebook), "the card has a plot"
 
 
 def _texts(notebook: Any) -> list[str]:
