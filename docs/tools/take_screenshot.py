@@ -7,6 +7,7 @@ It starts JupyterLab as the browser tests do, with empty folders. So the picture
 
 from __future__ import annotations
 
+import io
 import os
 import re
 import tempfile
@@ -14,6 +15,7 @@ from pathlib import Path
 
 import nbformat
 from nbformat.v4 import new_code_cell, new_notebook
+from PIL import Image
 from playwright.sync_api import Page
 
 from tests.browser.chromium import running_browser
@@ -48,6 +50,10 @@ SHOW_DASHBOARD = """async name => {
   const dashboard = [...shell.widgets("main")].find(widget => widget.node.querySelector("iframe"));
   shell.add(dashboard, "main", { mode: "split-right", ref: notebook.id });
   shell.activateById(notebook.id);
+  const dock = notebook.parent;
+  const layout = dock.saveLayout();
+  layout.main.sizes = [0.57, 0.43]; // two plots of the card fit side by side
+  dock.restoreLayout(layout);
 }"""
 
 
@@ -73,9 +79,10 @@ def main() -> None:
             JUPYTER_RUNTIME_DIR=runtime, RUSTRAY_RUNTIME_DIR=runtime, RUSTRAY_DATA_DIR=f"{folder}/rustray"
         )
         with running_lab(Path(folder), command=command) as lab, running_browser() as browser:
-            page = browser.new_page(viewport={"width": 1500, "height": 790}, device_scale_factor=1.5)
+            page = browser.new_page(viewport={"width": 1680, "height": 860}, device_scale_factor=1.25)
             start_loop(lab, page)
-            page.screenshot(path=PICTURE)
+            picture = Image.open(io.BytesIO(page.screenshot())).convert("RGB")
+    picture.quantize(method=Image.Quantize.MAXCOVERAGE, dither=Image.Dither.NONE).save(PICTURE, optimize=True)
 
 
 if __name__ == "__main__":

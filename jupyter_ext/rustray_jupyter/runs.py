@@ -23,6 +23,7 @@ from rustray_jupyter.clusters import ClusterManager
 from rustray_jupyter.handlers import HERE, RESOURCE, ClusterAPIHandler, finish_page
 
 WITHOUT_KERNEL = "If the kernel has restarted before this run ended, %rustray attach gets the results."
+OVER_SSH = "If it ran on a server, connect a notebook with %rustray init ssh://HOST."
 MAX_SAVED = 50
 """The sidebar lists this many saved runs."""
 
@@ -53,7 +54,7 @@ class RunHandler(ClusterAPIHandler):
         view = await _find_run(self.clusters, id, name or self.get_argument("cluster", ""))
         if view is None:
             self.set_status(HTTPStatus.NOT_FOUND)
-            self.finish({"message": GONE, "reason": "NoSuchRun"})
+            self.finish({"message": f"{GONE} {OVER_SSH}", "reason": "NoSuchRun"})
             return
         self.finish(await self.describe(view))
 
