@@ -82,7 +82,8 @@ def main() -> None:
             page = browser.new_page(viewport={"width": 1680, "height": 860}, device_scale_factor=1.25)
             start_loop(lab, page)
             picture = Image.open(io.BytesIO(page.screenshot())).convert("RGB")
-    picture.quantize(method=Image.Quantize.MAXCOVERAGE, dither=Image.Dither.NONE).save(PICTURE, optimize=True)
+    # A palette needs a third of the space. Without `kmeans`, the grey areas get a tint.
+    picture.quantize(method=Image.Quantize.MAXCOVERAGE, kmeans=1000).save(PICTURE, optimize=True)
 
 
 if __name__ == "__main__":
