@@ -68,7 +68,7 @@ def item(drawing: Drawing) -> dict[str, Any]:
         plot.y_range.update(renderers=[dots])
         if y.starts_at_zero:
             plot.y_range.update(start=0)
-        plot.xaxis.ticker.desired_num_ticks = X_TICKS
+        plot.xaxis.ticker.desired_num_ticks = X_TICKS  # type: ignore[union-attr]
         for axis, scale in (plot.xaxis, drawing.x), (plot.yaxis, y):
             if scale.kind == "linear":
                 axis.formatter = BasicTickFormatter(power_limit_high=PLAIN_DIGITS)
