@@ -246,7 +246,9 @@ class Programs:
             for program in programs:
                 program.renew()
         left = [program for program in programs if not self._engine.is_present(program.address)]
-        busy = {channel.program for channel in list(self._channels.values())} if left else ()
+        if not left:
+            return []
+        busy = {channel.program for channel in list(self._channels.values())}
         left = [self._programs.pop(program.address) for program in left if program.address not in busy]
         if self.current in left:
             self.current = None
