@@ -131,17 +131,52 @@ def contents(folder: Path) -> dict[Path, bytes]:
     }
 
 
+@contextlib.contextmanager
+def comparing_with_plain_python(project: Project, loop: str, plain: Path) -> Iterator[None]:
+    """The block must leave the same `out` and the same files as the loop does in a copy of the project."""
+    shutil.copytree(project.folder, plain)
+    expected = project.run(
+        f"import contextlib\nwith contextlib.chdir('{plain}'):\n    exec({loop!r})\nout"
+    ).value
+    yield
+    assert project.run("out").value == expected
+    assert contents(project.folder) == contents(plain)
+
+
 @pytest.mark.parametrize("options", ["", "--cache"])
 @pytest.mark.parametrize("name", LOOPS)
 def test_a_loop_equals_plain_python(project: Project, tmp_path: Path, name: str, options: str) -> None:
     loop = f"out = []\nfor i in range(4):\n    {LOOPS[name]}"
-    plain = shutil.copytree(project.folder, tmp_path / "plain")
-    expected = project.run(
-        f"import contextlib\nwith contextlib.chdir('{plain}'):\n    exec({loop!r})\nout"
-    ).value
-    project.run(f"%%remote --map {options}\n{loop}")
-    assert project.run("out").value == expected
-    assert contents(project.folder) == contents(plain)
+    with comparing_with_plain_python(project, loop, tmp_path / "plain"):
+        project.run(f"%%remote --map {options}\n{loop}")
+
+
+@pytest.mark.parametrize("name", LOOPS)
+def test_a_resumed_loop_equals_plain_python(project: Project, tmp_path: Path, name: str) -> None:
+    magic = f"%%remote --map --resume --name {name.replace(' ', '_')}"
+    loop = f"out = []\nfor i in range(4):\n    {LOOPS[name]}"
+    failing = loop.replace("range(4):", "range(4):\n    assert i != 2")
+    assert "3 of 4 done, 1 failed" in project.notebook.run(f"{magic}\n{failing}").card
+    with comparing_with_plain_python(project, loop, tmp_path / "plain"):
+        assert "1 computed" in project.run(f"{magic}\n{loop}").card
+
+
+def test_the_cells_of_the_readme_equal_plain_python(project: Project) -> None:
+    walks = example("%%remote")
+    project.run(walks.partition("\n")[2] + "\nexpected = distances")
+    project.run(walks)
+    assert project.run("distances is not expected and distances == expected").value == "True"
+    project.run("class Line:\n    def fit(self, X, y):\n        self.slope = y / X")
+    project.run("model, X, y = Line(), 2, 6")
+    project.run(example("%%remote -b"))
+    assert project.run("%rustray get\nmodel.slope").value == "3.0"
+    for is_cached in False, True:
+        project.run("model = Line()")
+        assert ("From the cache" in project.run(example("%%remote --cache")).text["stdout"]) is is_cached
+        assert project.run("model.slope").value == "3.0"
+    project.run(example("%%actor"))
+    assert project.run("[rustray.get(counter.add.remote(5)) for _ in range(2)]").value == "[5, 10]"
+    project.run("rustray.kill(counter)")
 
 
 @pytest.mark.parametrize(

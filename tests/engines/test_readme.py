@@ -69,7 +69,7 @@ def test_the_sweep(notebook: Notebook, tmp_path: Path) -> None:
 
 def test_a_restart_fails_no_element(notebook: Notebook, address: str, tmp_path: Path) -> None:
     gate = Gate(tmp_path / "gate")
-    magic = "%%remote --map -o night --resume"
+    magic = "%%remote --map --name night --resume"
     waiting = f"while i and not os.path.exists('{gate.path}'):\n        time.sleep(0.1)"
     try:
         shown = notebook.run(f"{magic} -b\nimport os, time\nfor i in range(3):\n    {waiting}\n    'old'")

@@ -51,7 +51,7 @@ scripts.ray_constants.ENABLE_RAY_CLUSTER = True
 scripts.services.get_node_ip_address = lambda address=None: "127.0.0.1"
 scripts.main()
 """
-MAP = """%%remote --map -o fits --timeout 600 {options}
+MAP = """%%remote --map --name fits -o fits --timeout 600 {options}
 for path in files:
     import calibration
     print("computing")
@@ -176,7 +176,7 @@ def test_the_story_of_the_readme(backend: Backend, notebook: Notebook, tmp_path:
     assert computed("--cache") == 1
     assert run("list(fits.to_pandas().fit)").value == "[60, 60, 5, 20, 15, 12, 10]"
 
-    assert "add the line '!notes.txt'" in notebook.run("%%remote\nopen('notes.txt').read()").error
+    assert "add the line '!/notes.txt'" in notebook.run("%%remote\nopen('notes.txt').read()").error
     run("%%remote\nopen('a.txt', 'w').close()")
     assert (tmp_path / "project/a.txt").exists()
     assert "pip install ipython" in notebook.run("%%remote\n!ls").error
