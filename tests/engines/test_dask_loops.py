@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.engines.conftest import START_S
 from tests.support.loop_output import assert_figures_in_order
 from tests.support.loops import assert_loops_use_own_objects, assert_results_are_visible
 from tests.support.notebook import Notebook
@@ -76,3 +77,25 @@ def test_loops_use_the_notebooks_objects(client: Any) -> None:
     with contextlib.closing(Notebook()) as notebook:
         notebook.run(f"%load_ext rustray\n%rustray init {address}")
         assert_loops_use_own_objects(notebook)
+
+
+LARGE_SUM = """%%remote --map
+total = np.zeros((500, 500))
+for seed in range(640):
+    if seed == 100:
+        time.sleep(10)  # the other workers continue, and their values must wait
+    total += np.full((500, 500), float(seed))
+"""
+
+
+def test_a_large_sum_needs_little_memory_in_the_kernel(dask_address: str) -> None:
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.cell_s = START_S
+        notebook.run(
+            f"%load_ext rustray\n%rustray init {dask_address}\nimport time, tracemalloc, numpy as np"
+        )
+        notebook.run("tracemalloc.start()")
+        assert not notebook.run(LARGE_SUM).error
+        peak_mib = int(notebook.run("tracemalloc.get_traced_memory()[1] >> 20").value or "")
+        assert notebook.run("bool((total == sum(range(640))).all())").value == "True"
+    assert peak_mib < 200  # of 1,220

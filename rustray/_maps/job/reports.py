@@ -14,7 +14,7 @@ from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.metrics.histogram import Histogram
 from rustray._base.model.pauses import growing_pause
 from rustray._base.model.rows import MapRow
-from rustray._maps.loops.freed_values import FreedPiece, freed, next_portion
+from rustray._maps.loops.freed_values import FreedPiece, freed, next_portion, without_values
 from rustray._maps.records import Chunk, Layout, Outcome, Piece, Report, Status
 from rustray._maps.saved.owner import ValueOnDisk
 from rustray._runtime.api.progress import Count, PaceClock, seconds_left
@@ -132,6 +132,8 @@ class Outbox:
                 del self._pieces[: received - self._dropped]
                 self._dropped = received
             first = received - self._dropped
+            if self._written:
+                self._free_received(first)
 
             def has_results() -> bool:
                 return len(self._pieces) > first or self.has_ended
@@ -154,6 +156,16 @@ class Outbox:
         if len(pieces) < len(waiting):
             return dataclasses.replace(report, pieces=pieces, status=Status.RUNNING, has_more=True)
         return dataclasses.replace(report, pieces=pieces)
+
+    def _free_received(self, count: int) -> None:
+        """Free the values of the first pieces, because a later kernel would refuse to write them.
+
+        On an engine, the kernel has copied them. They would otherwise be in its memory twice until their writes.
+        """
+        for position in range(self._emptied, min(count, len(self._pieces))):
+            piece = self._pieces[position]
+            if isinstance(piece, Piece):
+                self._pieces[position] = without_values(piece)
 
     def in_memory(self) -> dict[int, Piece]:
         """Return the published pieces that still have their values, by position."""

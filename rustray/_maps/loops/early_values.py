@@ -8,10 +8,8 @@ from __future__ import annotations
 import heapq
 import math
 
-from rustray._maps.plan import BATCH_BYTES
-
 WAITING_BYTES = 96 << 20
-"""This many bytes may wait for the kernel, or one window of batches if that is more."""
+"""This many bytes may wait for the kernel, or one batch for each worker if that is more."""
 ABSENT_S = 5.0
 """After this time without a call of the kernel, the workers continue without it."""
 
@@ -37,11 +35,11 @@ class EarlyValues:
         heapq.heappush(self._pieces, (last_index, size))
         self._bytes += size
 
-    def horizon(self, *, window: int, element_bytes: int, silent_s: float) -> float:
+    def horizon(self, *, workers: int, batch_bytes: int, silent_s: float) -> float:
         """Return the first index that must not start now. The kernel has asked for no report for `silent_s`."""
         while self._pieces and self._pieces[0][0] < self.written:
             self._bytes -= heapq.heappop(self._pieces)[1]
-        limit = max(WAITING_BYTES, window * max(BATCH_BYTES, element_bytes))
+        limit = max(WAITING_BYTES, workers * batch_bytes)
         if self._bytes <= limit or not self.is_writing or silent_s > ABSENT_S:
             return math.inf
         # The kernel can write the waiting values only after all elements before them.

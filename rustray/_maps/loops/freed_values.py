@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+from array import array
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._maps.encoding import decode
-from rustray._maps.records import Piece
+from rustray._maps.records import Outcome, Piece
 from rustray._maps.saved.owner import ValueOnDisk, segments_at
 
 REPORT_BYTES = 16 << 20
@@ -57,6 +58,13 @@ def freed(piece: Piece, places: Sequence[ValueOnDisk]) -> Piece | FreedPiece:
         return piece
     rest = dataclasses.replace(outcome, values=[_NO_WRITES] * len(outcome.values), reads=None, usage=None)
     return FreedPiece(piece._replace(outcome=rest), places)
+
+
+def without_values(piece: Piece) -> FreedPiece:
+    """Return what a later kernel needs to count the iterations of a piece."""
+    count = len(piece.indices)
+    outcome = Outcome(values=[_NO_WRITES] * count, seconds=array("d", [0.0]) * count)
+    return FreedPiece(piece._replace(outcome=outcome, offset=0), places=())
 
 
 def next_portion(pieces: Sequence[Piece | FreedPiece], *, needs_values: bool) -> list[Piece]:

@@ -22,7 +22,7 @@ from rustray._runtime.api.connect import _attach
 from rustray._runtime.client.session import Session, current, set_current
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.util import state
-from tests.support import NEVER_S
+from tests.support import NEVER_S, eventually
 from tests.support.task_invariants import checked_locks
 
 
@@ -210,3 +210,23 @@ def test_a_running_cluster_takes_no_resources() -> None:
     for options in ({"num_cpus": 2}, {"labels": {"zone": "a"}}):
         with pytest.raises(OptionError, match="only for a new cluster"):
             rustray.init("ray://host:1", **options)  # type: ignore[arg-type]
+
+
+def test_a_map_plans_for_the_slots_however_many_tasks_seem_to_run(
+    engine: InProcessEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A finished task seems to run until its outcome has arrived."""
+    monkeypatch.setattr(engine, "function", lambda *_function: None)  # no task runs
+    engine.gate.clear()
+    results = rustray.map(abs, range(99), block=False)
+    eventually(lambda: len(engine.sent) == 4)
+    backend: Any = current().backend
+    (function,) = backend.functions()
+    try:
+        with current().objects.lock:
+            function.begun = dict.fromkeys(function.sent, 0.0)
+        eventually(lambda: results._state.report.batches >= 4)
+        assert results._state.report.window == 4
+    finally:
+        function.begun = {}
+        results.cancel()
