@@ -14,6 +14,7 @@ import pytest
 from tests.launchers.conftest import require
 from tests.ssh.hosts import PIP_INSTALL, PYTHON, Hosts, LaptopNotebook
 from tests.support import ROOT, Gate, eventually, ticks
+from tests.support.loops import assert_loops_use_own_objects
 from tests.support.notebook import Notebook
 from tests.support.random_cells import LOW_LIMIT, compare_day
 
@@ -148,6 +149,10 @@ def test_a_cached_table_stays_on_the_server(hosts: Hosts, notebook: LaptopNotebo
 
 
 @pytest.mark.usefixtures("with_numpy")
+def test_loops_use_the_notebooks_objects(notebook: LaptopNotebook) -> None:
+    assert_loops_use_own_objects(notebook)
+
+
 def test_a_random_day(notebook: LaptopNotebook) -> None:
     notebook.ok(LOW_LIMIT)
     with contextlib.closing(Notebook()) as oracle:
