@@ -8,9 +8,10 @@ from __future__ import annotations
 import ast
 import functools
 import re
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum, auto
+from itertools import chain
 from typing import Any, NamedTuple
 
 from rustray._base.text.hidden_names import UNNAMED, is_hidden, with_user_names
@@ -88,12 +89,12 @@ def written_value(form: Form, hole: object) -> Any:
 
 
 def rows_of(records: Sequence[Any]) -> list[Row]:
-    """Return a row for each collected item. The first items of all variables share the first row, and so on.
+    """Return a row for each collected item. Variables with equally many items share their rows.
 
+    A single peak does not belong to the first of three times, so it gets its own row.
     An iteration that collects nothing has one row with the variables that its ordered lines read, if there are any.
     """
-    rows: list[Row] = []
-    counts = Counter[str]()
+    items: dict[str, list[Mapping[object, object]]] = defaultdict(list)
     read: Row = {}
     position = 0
     while position < len(records):
@@ -103,14 +104,13 @@ def rows_of(records: Sequence[Any]) -> list[Row]:
         if form.effect is Effect.VARIABLES:
             read |= {name: value for name, value in holes[0].items() if not name.startswith("__")}
         elif form.effect is not Effect.NOTHING:
-            for columns in _items(form, holes):
-                if counts[form.variable] == len(rows):
-                    rows.append({})
-                row = rows[counts[form.variable]]
-                counts[form.variable] += 1
-                row |= {
-                    f"{key} ({form.variable})" if key in row else key: part for key, part in columns.items()
-                }
+            items[form.variable] += _items(form, holes)
+    by_count: dict[int, list[Row]] = {}
+    for variable, own in items.items():
+        shared = by_count.setdefault(len(own), [{} for _item in own])
+        for row, columns in zip(shared, own, strict=True):
+            row |= {f"{key} ({variable})" if key in row else key: part for key, part in columns.items()}
+    rows = list(chain.from_iterable(by_count.values()))
     return rows or ([read] if read else [])
 
 

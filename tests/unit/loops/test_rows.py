@@ -88,6 +88,7 @@ def loop(start: str, *body: str) -> str:
         (loop("a, b = [], []", "a.append({'k': y})", "b.append({'k': 1})"), [{"k": 30, "k (b)": 1}]),
         (loop("a, b = [], []", "a += [y, 1]", "b.extend((2, y))"), [{"a": 30, "b": 2}, {"a": 1, "b": 30}]),
         (loop("ys = []", "for k in 1, 2:", "    ys.append(y * k)"), [{"ys": 30}, {"ys": 60}]),
+        (loop("a, b = [], []", "a += [1, 2]", "b.append(y)"), [{"a": 1}, {"a": 2}, {"b": 30}]),
         (loop("out = {}", "out[x + 1] = y"), [{"out key": 4, "out": 30}]),
         (loop("out = {}", "out.setdefault('k', []).append(y)"), [{"out key": "k", "out": 30}]),
         (loop("g = np.zeros((4, 2))", "g[x, 1] = y"), [{"g key[0]": 3, "g key[1]": 1, "g": 30}]),
