@@ -37,6 +37,45 @@ def test_loops_use_the_notebooks_objects(notebook: Notebook) -> None:
     assert_loops_use_own_objects(notebook)
 
 
+ROD = """
+import numpy as np
+class Rod:
+    def __init__(self, size):
+        heat = np.zeros((size, 2), order="F")
+        self.inner, self.heat = heat[1:-1], heat
+    def solve(self, source):
+        self.heat[:] = 0
+        self.heat[0] = source
+        for _ in range(3):
+            self.inner[:] = (self.heat[:-2] + self.heat[2:]) / 2
+        return float(self.heat.sum())
+"""
+
+
+@pytest.mark.parametrize("size", [5, 500_000])
+def test_a_private_object_keeps_the_views_of_its_arrays(notebook: Notebook, size: int) -> None:
+    value_of(notebook, f"{ROD}rod = Rod({size})")
+    notebook.run("%%remote --map --private rod\nout = [rod.solve(source) for source in (8, 16, 4)]")
+    assert value_of(notebook, "bool(rod.heat.any())") is False
+    assert value_of(notebook, "out") == value_of(notebook, "[rod.solve(source) for source in (8, 16, 4)]")
+
+
+def test_the_table_of_a_failed_loop_has_its_changed_inputs(notebook: Notebook) -> None:
+    notebook.run("import rustray\nrecords = [{'x': x} for x in (1, 0, 2)]")
+    loop = (
+        "done = []\nfor record in records:\n    record['y'] = abs(6 // record['x'])\n    done.append(record)"
+    )
+    assert notebook.run(f"%%remote --map --name records\n{loop}").kind == "MapError"
+    table = "rustray.runs('records')[0].to_pandas().fillna(-1).to_dict('list')"
+    assert value_of(notebook, table) == {"x": [1, 0, 2], "y": [6, -1, 3]}
+    assert value_of(notebook, "records") == [{"x": 1}, {"x": 0}, {"x": 2}]
+    start(notebook, bad=3)
+    notebook.run("def run(sim): sim.score = sim.k\nSim.run = run")
+    loop = "done = []\nfor i in range(4):\n    check(i)\n    sims[i].run()\n    done.append(sims[i])"
+    assert notebook.run(f"%%remote --map --name records\n{loop}").kind == "MapError"
+    assert value_of(notebook, table) == {"i": [0, 1, 2, 3], "score": [0, 1, 2, -1]}
+
+
 TRADERS = """
 class Buyer:
     def trade(self): return market

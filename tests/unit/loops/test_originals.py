@@ -222,6 +222,11 @@ REFUSED = {
         "for w in windows: w *= slow(1)",
         "as a view is",
     ),
+    "view_inside_an_input": (
+        "rods = [{'all': row, 'inner': row[1:]} for row in (np.ones(3), np.ones(3))]",
+        "for rod in rods: rod['inner'] *= slow(1)",
+        "Do not store the view",
+    ),
     "view_of_a_variable": ("", "for row in X: row -= slow(X.sum())", "as a view is"),
     "ordered_change": (
         "",
