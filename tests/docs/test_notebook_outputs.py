@@ -20,3 +20,9 @@ def test_a_notebook_has_its_outputs(path: Path) -> None:
     assert "stream" in kinds and "error" not in kinds, remedy
     assert "vnd.jupyter.widget" not in text, remedy
     assert len(text) < 300_000, remedy
+
+
+def test_the_pipeline_ends_with_the_status_of_all_its_tasks() -> None:
+    text = (ROOT / "notebooks" / "image_pipeline.ipynb").read_text(encoding="utf-8")
+    assert "68 tasks submitted" in text and "68 finished in the last minute" in text
+    assert "0 busy of" in text and "Waiting" not in text
