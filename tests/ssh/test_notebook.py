@@ -153,6 +153,7 @@ def test_loops_use_the_notebooks_objects(notebook: LaptopNotebook) -> None:
     assert_loops_use_own_objects(notebook)
 
 
+@pytest.mark.usefixtures("with_numpy")
 def test_a_random_day(notebook: LaptopNotebook) -> None:
     notebook.ok(LOW_LIMIT)
     with contextlib.closing(Notebook()) as oracle:
