@@ -162,20 +162,20 @@ class Day:
 
     def _loop(self, notebook: Notebook) -> None:
         succeed(notebook, "prefix = 'run'")
-        failed = notebook.run(LOOP.format("", ""))
+        failed = notebook.run(LOOP.format("", ""), cell_id="loop")
         assert failed.kind == "MapError" and "3 of 4 done, 1 failed" in failed.card, failed
         assert printed(notebook, "rates, labels") == "[-0.5, -1.0] {5: 'run-5', 6: 'run-6'}\n"
-        resumed = succeed(notebook, LOOP.format(" --resume", " or 1"))
+        resumed = succeed(notebook, LOOP.format(" --resume", " or 1"), cell_id="loop")
         assert "3 kept from before the code changed, 1 computed" in resumed.card, resumed
         read = succeed(notebook, "%%remote\nprint(rates, *labels.values())")
         assert read.text["stdout"] == "[-0.5, -1.0, 1.0, 1.0] run-5 run-6 run-7 run-8\n"
 
     def _search(self, notebook: Notebook) -> None:
         succeed(notebook, PROJECT)
-        failed = notebook.run(SEARCH.format("", ""))
+        failed = notebook.run(SEARCH.format("", ""), cell_id="search")
         assert failed.kind == "MapError" and "4 of 5 done, 1 failed" in failed.card, failed
         assert printed(notebook, "open('../scores.txt').read()") == "5 6 \n"
-        resumed = succeed(notebook, SEARCH.format(" --resume", " or 9"))
+        resumed = succeed(notebook, SEARCH.format(" --resume", " or 9"), cell_id="search")
         assert "4 kept from before the code changed, 1 computed" in resumed.card, resumed
         assert printed(notebook, "best") == plain_python("descend(2.5, 1)")
         assert (
@@ -231,8 +231,8 @@ class Day:
         succeed(notebook, "%rustray stop")
 
 
-def succeed(notebook: Notebook, source: str) -> Shown:
-    shown = notebook.run(source)
+def succeed(notebook: Notebook, source: str, *, cell_id: str = "") -> Shown:
+    shown = notebook.run(source, cell_id=cell_id)
     assert not shown.error and "UsageError" not in shown.text["stderr"], shown
     return shown
 

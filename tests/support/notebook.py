@@ -114,8 +114,8 @@ class Notebook:
         """Press the stop button."""
         self.manager.interrupt_kernel()
 
-    def start(self, source: str) -> str:
-        """Start a cell, and return its id."""
+    def start(self, source: str, *, cell_id: str = "") -> str:
+        """Start a cell, and return the id of this request. A front end sends the same `cell_id` after an edit."""
         # After an error, ipykernel 6.17 drops waiting cells. With a busy thread, it continues to do so for a moment
         # after it has reported "idle".
         content = {
@@ -125,6 +125,8 @@ class Notebook:
             "stop_on_error": False,
         }
         request = self.client.session.msg("execute_request", content)
+        if cell_id:
+            request["metadata"]["cellId"] = cell_id
         if not self.is_console:
             request["header"]["msg_id"] = str(uuid.uuid4())  # as a browser does
         self.client.shell_channel.send(request)
@@ -137,8 +139,8 @@ class Notebook:
         self.read(lambda message: message["msg_type"] == "status" and is_idle(message, cell))
         return self.shown[cell]
 
-    def run(self, source: str) -> Shown:
-        return self.finish(self.start(source))
+    def run(self, source: str, *, cell_id: str = "") -> Shown:
+        return self.finish(self.start(source, cell_id=cell_id))
 
     def wait_until(self, condition: Callable[[], object]) -> None:
         """Run short cells until the condition is true. The kernel's messages are read only while a cell runs."""
