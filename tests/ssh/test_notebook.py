@@ -162,7 +162,8 @@ def test_a_random_day(notebook: LaptopNotebook) -> None:
 
 def test_a_failed_map_is_saved_on_the_server_and_resumed(hosts: Hosts, notebook: LaptopNotebook) -> None:
     line = "%%remote --map -o shares"
-    assert "--resume" in notebook.run(f"{line}\nfor x in range(4): 60 // helper.scaled(x)[1]").error
+    failed = notebook.run(f"{line}\nfor x in range(4): 60 // helper.scaled(x)[1]", cell_id="shares")
+    assert "--resume" in failed.error
     # The laptop lists the runs of its connected clusters too, but its own disk has no value of this one.
     assert (
         "To fetch" not in (shown := hosts("run", "laptop", f"{RUSTRAY} runs shares"))
@@ -171,7 +172,7 @@ def test_a_failed_map_is_saved_on_the_server_and_resumed(hosts: Hosts, notebook:
     notebook.restart()
     notebook.ok("%load_ext rustray\nimport helper, rustray\n%rustray init ssh://srv1")
     assert notebook.ok("rustray.runs('shares')[0].results[1:]") == "[6, 3, 2]"
-    notebook.ok(f"{line} --resume\nfor x in range(4): -1")
+    assert not notebook.run(f"{line} --resume\nfor x in range(4): -1", cell_id="shares").error
     assert notebook.ok("list(shares)") == "[-1, 6, 3, 2]"
 
 

@@ -18,8 +18,8 @@ FROM_WORKERS = "[(1, True), (4, True)]"
 
 
 @contextlib.contextmanager
-def patched(notebook: Notebook, name: str, value: object, package: str = "_loops.kernel") -> Iterator[None]:
-    patch = f"from unittest import mock\nmock.patch('rustray.{package}.{name}', {value}).start()"
+def patched(notebook: Notebook, name: str, value: object) -> Iterator[None]:
+    patch = f"from unittest import mock\nmock.patch('rustray._loops.kernel.{name}', {value}).start()"
     assert not notebook.run(patch).error
     try:
         yield
@@ -85,7 +85,7 @@ def test_slow_lines_are_named_while_they_run(
 def test_the_card_notes_slow_inputs(notebook: Notebook) -> None:
     setup = "import time\ndef frames():\n    yield 1\n    time.sleep(0.1)\n    yield 2"
     rule = "lambda reading_s, elapsed_s: reading_s >= 0.1"
-    with patched(notebook, "are_inputs_slow", rule, package="_maps.driver.run"):
+    with patched(notebook, "loop_run.are_inputs_slow", rule):
         cards = [
             run_fresh(notebook, f"for x in {xs}: solve(x)", setup=setup).card for xs in ("frames()", "[1]")
         ]
