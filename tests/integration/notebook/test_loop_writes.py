@@ -219,6 +219,8 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
     with_tables = choice.random() < 0.3
     setup, start = setup_and_start(seed, with_tables=with_tables)
     loop = hostile_loop(seed, with_tables=with_tables)
+    if "weights" in loop:  # the generators in a variable get new streams, which plain Python cannot predict
+        setup += "\nfor each in bodies: each.rng = types.SimpleNamespace(random=float)\ndel each\n"
     trap, first_bad = choice.choice([("fit", 0), ("fit", 0), ("stop", 2)])  # one head repeats 0 and 1
     cell = start + loop.replace("    y = solve(x)\n", f"    {trap}(i, BAD)\n    y = solve(x)\n", 1)
 

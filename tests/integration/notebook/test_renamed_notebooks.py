@@ -20,12 +20,12 @@ WORK = (
     "fits = 1\n%rustray store fits",
     "%%remote -w train\nweights = 2",
     "%%remote -b --name overnight\n3",
-    "%%remote --map -o ys\nfor i in range(6):\n    1 / i",
+    "%%remote --map -o ys --name ys\nfor i in range(6):\n    1 / i",
 )
 QUESTIONS = {
     "%rustray store -r": "Restored: fits",
     "%rustray attach": "overnight",
-    "%%remote --map -o ys --resume\nfor i in range(6):\n    1 / (i or 1)": "1 computed",
+    "%%remote --map -o ys --name ys --resume\nfor i in range(6):\n    1 / (i or 1)": "1 computed",
     "%%remote -w train\nprint('found', weights + 1)": "found 3",
 }
 

@@ -151,7 +151,7 @@ def test_the_cell_server_keeps_one_result_for_a_name_and_moves_large_ones_to_the
 def test_a_batch_notebook_resumes_only_its_own_run(tmp_path: Path) -> None:
     def computed(name: str, last_line: str) -> int:
         sweep = (
-            "%%remote --map -o results --resume\nfor n in range(4):\n"
+            "%%remote --map -o results --name results --resume\nfor n in range(4):\n"
             f"    open('calls', 'a').write('x')\n    {last_line}"
         )
         cells = [new_code_cell("%load_ext rustray\n%rustray init --num-cpus 1"), new_code_cell(sweep)]
@@ -170,7 +170,7 @@ def test_without_a_file_another_kernel_needs_a_name_or_the_same_code(notebook: N
     notebook.run(f"{line} --name named\nfor n in range(3): 2 // n")
     with contextlib.closing(Notebook()) as other:
         prepare(other)
-        assert "the same --name" in other.run(f"{line} --resume\nfor n in range(3): -1").card
+        assert "resume that run with --name" in other.run(f"{line} --resume\nfor n in range(3): -1").card
         assert other.run("results").value == "[-1, -1, -1]"
         assert "2 from the earlier run" in other.run(f"{line} --resume\nfor n in range(3): 2 // n").card
         assert (
