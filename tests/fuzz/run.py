@@ -201,8 +201,10 @@ class Run:
             process.kill()
             process.wait()
         for process in self._others:
+            assert process.stdin is not None
+            process.stdin.close()  # `communicate` would also close the output, which a reader still uses
             try:
-                process.communicate(timeout=READY_S)
+                process.wait(timeout=READY_S)
             except subprocess.TimeoutExpired:
                 self._fault("a normal program hangs at its end")
                 process.kill()
