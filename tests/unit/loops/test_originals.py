@@ -168,7 +168,7 @@ EQUAL = {
     ),
     "new_view_of_a_new_array": (
         "",
-        "for s in sims:\n    s.days = np.arange(4).astype('M8[D]') + s.run().k\n    s.last = s.days[2:]",
+        "for s in sims:\n    s.days = (np.arange(4) + s.run().k).astype('M8[D]')\n    s.last = s.days[2:]",
         "sims[1].days.fill('2027-01-01'), sims[1].last.tolist(), sims[0].last.tolist()",
     ),
     "library_cache": (
