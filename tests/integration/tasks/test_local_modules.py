@@ -238,7 +238,7 @@ def test_a_task_starts_from_the_values_of_its_call_but_keeps_what_it_has_loaded(
 def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
     load: Load, tmp_path: Path, recwarn: pytest.WarningsRecorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rustray._runtime.client.snapshots.NOTABLE_S", 0.001)
+    monkeypatch.setattr("rustray._runtime.client.snapshots.NOTABLE_S", 1e-4)
     module = load("""
         import os
         from tests.support import tick
@@ -254,7 +254,8 @@ def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
             return table.data[-1], os.getpid()
     """)
     module.table = module.Table()
-    vars(module.table).update(data=bytearray(4 << 20), path=tmp_path / "loads")
+    # A hash of under 0.1 ms does not count, and a fast machine needs about that long for 4 MiB.
+    vars(module.table).update(data=bytearray(32 << 20), path=tmp_path / "loads")
     task = rustray.remote(module.run)
     results = rustray.get([task.remote() for _ in range(12)])
     assert ticks(tmp_path / "loads") == len({pid for _value, pid in results})
