@@ -72,6 +72,7 @@ class Session:
         self.output: OutputReceiver = output or _NoOutput()
         self.closed = False  # whether this process has ended the session with `close`
         self.on_tick: list[Callable[[], None]] = [self.output.tick]  # see `reactor.TickTimer`
+        self._ticking = threading.Lock()
         self.on_end: list[Callable[[], None]] = []  # the session has ended for any reason
         self.on_leave: list[Callable[[], None]] = []  # this process leaves a cluster that continues to run
         self._reported: set[object] = set()  # the functions of these lists that have raised an exception
@@ -198,7 +199,13 @@ class Session:
         self.tasks.tick()
         self.describer.report_failures()
         self.runs.tick(now)
-        self._call_all(self.on_tick)
+        with self._ticking:
+            self._call_all(self.on_tick)
+
+    def wait_for_tick(self) -> None:
+        """Wait for the end of a running tick. Until then, it refers to the functions that have left `on_tick`."""
+        with self._ticking:
+            pass
 
     def _call_all(self, calls: list[Callable[[], None]]) -> None:
         for call in tuple(calls):

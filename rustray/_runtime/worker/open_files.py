@@ -24,6 +24,7 @@ from rustray._pickling.serialization.copies import Copy
 from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.pickler import PER_WORKER
 from rustray._runtime.client import snapshots
+from rustray._runtime.client.session import current_or_none
 from rustray._runtime.worker.kept_values import has_part, is_of_process, must_be_closed
 from rustray._runtime.worker.process_exit import flush_files
 
@@ -66,6 +67,9 @@ class OpenFiles:
         has_dropped = bool(dropped)
         methods = _methods_of(dropped)
         del dropped
+        # A tick that began during a batch of a map keeps its variables, and so their files.
+        if (session := current_or_none()) is not None:
+            session.wait_for_tick()
         # A function and its global variables are a cycle. They are usually young, which is much faster to collect.
         gc.collect(1)
         if (has_dropped or is_alone) and self._has_new_files():

@@ -6,12 +6,15 @@ import contextlib
 import multiprocessing
 import os
 import signal
+import threading
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import rustray
+from rustray._runtime.client.session import current
 from tests.support import eventually, local_modules
 from tests.support.fixtures import cluster_fixture
 from tests.support.local_modules import Load
@@ -28,6 +31,26 @@ cluster = cluster_fixture(num_cpus=1)
 )
 def test_workers_close_the_files_of_sent_values(library: str, tmp_path: Path) -> None:
     check_that_workers_close(library, tmp_path)
+
+
+def test_a_worker_closes_the_files_of_a_batch_that_ends_during_a_tick(tmp_path: Path) -> None:
+    """On a busy machine, the background thread can stop in a tick, while it refers to the running batch."""
+    data, _read = open_sample("own class", tmp_path / "sample", contextlib.ExitStack())
+
+    def run(_: int) -> int:
+        ticks = current().on_tick
+        is_ticking = threading.Event()
+
+        def slow_tick() -> None:
+            ticks.remove(slow_tick)
+            is_ticking.set()
+            time.sleep(1)
+
+        ticks.append(slow_tick)
+        is_ticking.wait()
+        return data.read() and os.getpid()
+
+    assert not has_open(rustray.map(run, [0])[0], tmp_path / "sample")
 
 
 def test_workers_close_the_files_in_the_edits_of_a_module(load: Load, tmp_path: Path) -> None:
