@@ -220,7 +220,9 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
     setup, start = setup_and_start(seed, with_tables=with_tables)
     loop = hostile_loop(seed, with_tables=with_tables)
     if "weights" in loop:  # the generators in a variable get new streams, which plain Python cannot predict
-        setup += "\nfor each in bodies: each.rng = types.SimpleNamespace(random=float)\ndel each\n"
+        generator, constant = "np.random.default_rng(k)", "types.SimpleNamespace(random=float)"
+        setup = setup.replace(generator, constant)
+        start = start.replace(generator, constant)
     trap, first_bad = choice.choice([("fit", 0), ("fit", 0), ("stop", 2)])  # one head repeats 0 and 1
     cell = start + loop.replace("    y = solve(x)\n", f"    {trap}(i, BAD)\n    y = solve(x)\n", 1)
 
