@@ -3,7 +3,7 @@
 A path consists of keys, positions and the names of attributes. A number in the memo of a pickle would be simpler, but
 it is valid only for that pickle. A path is also valid after a restart, for any equal value.
 
-Unlike the search in `parts`, this one has no limit, because it decides values.
+`contents_of` is the only function that knows what an object contains. So all searches see the same objects.
 """
 
 from __future__ import annotations
@@ -190,17 +190,26 @@ def without_values(parts: list[object]) -> list[object]:
     return [part for part in parts if type(part) in kinds] if kinds else []
 
 
-def objects_in(values: Iterable[object], known: Container[int] = ()) -> dict[int, object]:
-    """Return these values and all objects in them, by id, without plain values. It does not enter `known` objects."""
+def objects_in(
+    values: Iterable[object],
+    known: Container[int] = (),
+    *,
+    stops_at: Callable[[object], bool] | None = None,
+    limit: int | None = None,
+) -> dict[int, object]:
+    """Return these values and all objects in them, by id, without plain values. It does not enter `known` objects.
+
+    A search that decides a value must have no `limit`.
+    """
     found: dict[int, object] = {}
     level = without_values(list(values))
-    while level:
-        new = {id(value): value for value in level if id(value) not in found}
+    while level and not (limit and len(found) >= limit):
+        new = {id(value): value for value in level[:limit] if id(value) not in found}
         found |= new
         builtin = []
         parts = []
         for key, value in new.items():
-            if key in known:
+            if key in known or (stops_at and stops_at(value)):
                 continue
             if type(value) in _BUILTIN:
                 builtin.append(value)
@@ -233,7 +242,7 @@ def _signature(member: object, depth: int = 3) -> str:
     return sha256(ascii(parts).encode()).hexdigest()[:16]
 
 
-def _steps(value: object, contents: Contents) -> Iterator[tuple[Step, object]]:
+def steps_in(value: object, contents: Contents) -> Iterator[tuple[Step, object]]:
     """Yield each step from an object that does not lead to a plain value, and where it leads."""
     wanted = set(map(id, without_values(contents.children())))
     if not wanted:
@@ -281,7 +290,9 @@ class Inventory:
         self._waiting: deque[object] = deque()
         self._sets: list[object] = []
         for name, value in roots.items():
-            if role_of(type(value)) is not Role.VALUE:
+            if role_of(type(value)) is Role.VALUE:
+                self._parents.setdefault(id(value), (None, ("root", name)))
+            else:
                 self._add(value, None, ("root", name))
 
     def _add(self, value: object, parent: int | None, step: Step) -> None:
@@ -305,7 +316,7 @@ class Inventory:
 
     def _steps_from(self, value: object) -> list[tuple[Step, object]]:
         if id(value) not in self._steps:
-            self._steps[id(value)] = list(_steps(value, self._read(value)))
+            self._steps[id(value)] = list(steps_in(value, self._read(value)))
         return self._steps[id(value)]
 
     def _read(self, value: object) -> Contents:
