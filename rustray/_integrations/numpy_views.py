@@ -52,16 +52,21 @@ def new_views(objects: Iterable[object], old: Container[int]) -> dict[int, View]
     for array in objects:
         if type(array) is np.ndarray and array.size and not array.dtype.hasobject:
             by_owner[id(owner_of(array))].append(array)
+
+    def order(array: np.ndarray) -> tuple[int, ...]:
+        """A base comes before the arrays within it."""
+        start, end = bounds_of(array)
+        return start, -end, id(array) not in old, not array.flags.forc, array.base is not None
+
     views = {}
     for arrays in by_owner.values():
-        bases = [array for array in arrays if array.flags.forc]
-        if len(arrays) == 1 or not bases:
+        if len(arrays) == 1:
             continue
-        base = max(bases, key=lambda array: (id(array) in old, array.nbytes))
-        start, end = bounds_of(base)
-        for array in arrays:
-            first, last = bounds_of(array)
-            is_inside = start <= first and last <= end
-            if is_inside and array is not base and id(array) not in old:
+        base, base_end = arrays[0], 0
+        for array in sorted(arrays, key=order):
+            _start, end = bounds_of(array)
+            if end <= base_end and id(array) not in old:
                 views[id(array)] = View(array, base)
+            elif end > base_end and array.flags.forc:
+                base, base_end = array, end
     return views

@@ -11,7 +11,10 @@ from typing import Any
 from rustray._integrations import class_name, package_of
 
 _BY_MODULE = {
-    "networkx.classes.": ("__networkx_cache__",),
+    "networkx.classes.": (
+        *("__networkx_cache__", "adj", "degree", "edges", "in_degree", "in_edges", "nodes"),
+        *("out_degree", "out_edges", "pred", "succ"),
+    ),
     "pandas": ("_cache",),
     "scipy.sparse.": ("_has_canonical_format", "_has_sorted_indices"),
     "statsmodels.": ("_cache",),
@@ -22,16 +25,24 @@ IGNORED_CLASSES = frozenset({"matplotlib.cbook.CallbackRegistry"})
 
 
 @functools.lru_cache(maxsize=1000)
+def known_caches(kind: type) -> frozenset[str]:
+    """Return the attributes of an instance that are certainly caches."""
+    modules = [str(base.__module__) for base in kind.__mro__[:-1]]
+    listed = [
+        names for prefix, names in _BY_MODULE.items() if any(name.startswith(prefix) for name in modules)
+    ]
+    return frozenset[str]().union(*listed)
+
+
+@functools.lru_cache(maxsize=1000)
+def cached_properties(kind: type) -> frozenset[str]:
+    members = (member for base in kind.__mro__[:-1] for member in vars(base).items())
+    return frozenset(name for name, value in members if type(value) is functools.cached_property)
+
+
 def cache_attributes(kind: type) -> frozenset[str]:
     """Return the caches in the `__dict__` of an instance."""
-    names: set[str] = set()
-    for base in kind.__mro__[:-1]:
-        attributes = vars(base)
-        names.update(name for name, value in attributes.items() if type(value) is functools.cached_property)
-        for prefix, caches in _BY_MODULE.items():
-            if str(base.__module__).startswith(prefix):
-                names.update(caches)
-    return frozenset(names)
+    return known_caches(kind) | cached_properties(kind)
 
 
 def canonical_parts(value: Any) -> tuple[object, ...] | None:
@@ -49,4 +60,7 @@ def canonical_parts(value: Any) -> tuple[object, ...] | None:
         return None
     matrix = value.copy()
     matrix.sum_duplicates()
-    return matrix.shape, matrix.data, matrix.indices, matrix.indptr
+    kind: Any = type(value)
+    added = vars(value).keys() - vars(matrix).keys() - known_caches(kind)
+    of_user = [(name, vars(value)[name]) for name in sorted(added)]
+    return matrix.shape, matrix.data, matrix.indices, matrix.indptr, of_user

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import functools
-import operator
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterator
 from itertools import chain
 from pickle import PickleBuffer
 from types import FunctionType
@@ -14,6 +12,7 @@ from typing import Any
 from rustray._base.model.atoms import PRIMITIVES
 from rustray._base.system.memory import without_garbage_collection
 from rustray._integrations import Reducer, class_name, package_of, pickles_like
+from rustray._integrations.array_copies import array_attributes
 from rustray._integrations.random_numbers import is_generator
 from rustray._integrations.read_caches import IGNORED_CLASSES, cache_attributes, canonical_parts
 from rustray._integrations.registry import integration
@@ -21,54 +20,13 @@ from rustray._pickling.serialization.changes import is_large_container
 from rustray._pickling.serialization.columns import Column, is_column, reduce_column
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting, is_bare_array, is_common
-from rustray._pickling.serialization.modules import is_local
 from rustray._pickling.serialization.pickler import DigestPickler, remember_reducer
 from rustray._storage.store.copy_on_write import origin_of
+from rustray._values.caches import Caches, is_library_object
+from rustray._values.entries import Entries, are_same, of_types
 
 _CONTAINERS = frozenset({list, tuple, dict, set, frozenset})
 _RECORD_ENTRIES = 16
-
-
-class LazyAttributes:
-    """Remembers which private attributes the objects of libraries had at a first digest. Later digests hash only these.
-
-    Many objects fill a cache at their first use, as a dataset of xarray or an interpolator of SciPy does. No list of
-    such caches would be complete. But they have in common that they begin as a private attribute that is missing, None
-    or an empty dict. The user's own classes get no such exception, because `self._previous = None` is real state.
-    """
-
-    def __init__(self) -> None:
-        self.is_recording = True
-        self._filled: dict[int, set[str]] = {}
-        # A reducer creates temporary objects, whose ids must not be used again.
-        self._alive: list[object] = []
-
-    @functools.cached_property
-    def opened(self) -> Any:
-        return integration("xarray").OpenedVariables(digest)
-
-    def left_out(self, value: object, state: object) -> set[str]:
-        """Return the attributes in the state of an object's pickle that do not count."""
-        private: dict[str, object] = {}
-        parts = state if type(state) is tuple else (state,)
-        for part in parts:
-            if type(part) is dict:
-                private |= {name: item for name, item in part.items() if str(name).startswith("_")}
-        filled = {name for name, item in private.items() if not _is_unfilled(item)}
-        if self.is_recording:
-            self._filled[id(value)] = filled
-            self._alive.append(value)
-        return private.keys() - self._filled.get(id(value), filled)
-
-
-def _is_unfilled(item: object) -> bool:
-    return item is None or (type(item) is dict and not item)
-
-
-def _is_library_object(kind: type) -> bool:
-    has_attributes = bool(kind.__dictoffset__) or hasattr(kind, "__slots__")
-    is_own = kind.__module__ == "__main__" or is_local(kind.__module__)
-    return has_attributes and not (is_own or issubclass(kind, type))
 
 
 class _Hasher(DigestPickler):
@@ -76,11 +34,12 @@ class _Hasher(DigestPickler):
 
     ignores_generators = True
     sends_settings = True
-    lazy: LazyAttributes | None = None
+    caches: Caches | None = None
 
     def __init__(self, digest: _OriginHash) -> None:
         super().__init__(digest)
         self.columns: list[Column] = []
+        self.generators: list[object] = []
         self._ordinary: dict[type, Reducer] = {}
 
     def reducer_override(self, value: Any) -> object:
@@ -91,36 +50,42 @@ class _Hasher(DigestPickler):
             return NotImplemented
         if kind.__name__ in ("DataFrame", "Series") and package_of(kind) == "pandas":
             if (table := integration("pandas").table_state(value)) is not None:
-                return int, (), table
+                return int, (), (table, array_attributes(value))
         if is_column(value):
             return reduce_column(value, self.columns)
         if kind is FunctionType:  # its global variables have their own hashes
             return int, (id(value.__code__),)
         # A cell moves the notebook's generator on, so that change is not lost.
-        if (self.ignores_generators and is_generator(value)) or class_name(kind) in IGNORED_CLASSES:
+        if self.ignores_generators and is_generator(value):
+            self.generators.append(value)
             return int, (id(value),)
-        if self.lazy and (parts := canonical_parts(value)) is not None:
+        if class_name(kind) in IGNORED_CLASSES:
+            return int, (id(value),)
+        caches = self.caches
+        has_guesses = caches is not None and caches.has_guesses
+        if has_guesses and (parts := canonical_parts(value)) is not None:
             return int, parts
-        if self.lazy and class_name(kind) == "xarray.core.variable.Variable":
-            return int, self.lazy.opened.parts(value, is_first=self.lazy.is_recording)
+        if caches and has_guesses and class_name(kind) == "xarray.core.variable.Variable":
+            caches.opened = caches.opened or integration("xarray").OpenedVariables(digest)
+            return int, caches.opened.parts(value, is_first=caches.is_first)
         reduced: Any = super().reducer_override(value)
-        lazy = self.lazy if self.lazy and _is_library_object(kind) else None
-        if reduced is NotImplemented and ((caches := cache_attributes(kind)) or lazy):
+        if reduced is NotImplemented and (
+            cache_attributes(kind) or (has_guesses and is_library_object(kind))
+        ):
             try:
                 reduced = self.dispatch_table[kind](value)
             except KeyError:
                 reduced = value.__reduce_ex__(5)
             if isinstance(reduced, tuple) and len(reduced) > 2:
                 make, arguments, state, *rest = reduced
-                if lazy:
-                    caches |= lazy.left_out(value, state)
-                return make, arguments, _without(state, caches), *rest
+                left_out = caches.left_out(value, state) if caches else cache_attributes(kind)
+                return make, arguments, _without(state, left_out), *rest
         elif reduced is NotImplemented:
             remember_reducer(kind, self._ordinary)
         return reduced
 
 
-def _without(state: object, names: frozenset[str]) -> object:
+def _without(state: object, names: Container[str]) -> object:
     """Remove attributes from the state of a pickle. An empty dict of attributes may also be None, or missing."""
     if type(state) is tuple:
         parts = enumerate(_without(part, names) for part in state)
@@ -130,31 +95,8 @@ def _without(state: object, names: frozenset[str]) -> object:
     return state
 
 
-class _Level:
-    """Some built-in containers, with their present keys, values and items."""
-
-    def __init__(self, containers: list[Any]) -> None:
-        self._containers = containers
-        self._dicts = [container for container in containers if type(container) is dict]
-        self.lengths = list(map(len, containers))
-        self.entries = list(self._read())
-
-    def _read(self) -> Iterator[object]:
-        return chain.from_iterable(chain(self._containers, map(dict.values, self._dicts)))
-
-    def is_current(self) -> bool:
-        return list(map(len, self._containers)) == self.lengths and _are_same(self._read(), self.entries)
-
-    def __eq__(self, other: object) -> bool:
-        return (
-            isinstance(other, _Level)
-            and self.lengths == other.lengths
-            and _are_same(self.entries, other.entries)
-        )
-
-
-def _are_same(ours: Iterable[object], theirs: Iterable[object]) -> bool:
-    return all(map(operator.is_, ours, theirs))
+def _entries_of(containers: list[Any]) -> Entries:
+    return Entries(of_types(containers, _CONTAINERS - {dict}), of_types(containers, {dict}))
 
 
 class BuiltinDigest:
@@ -165,7 +107,7 @@ class BuiltinDigest:
     """
 
     def __init__(self, value: object) -> None:
-        self._levels = [_Level([[value]]), _Level([value])]
+        self._levels = [_entries_of([[value]]), _entries_of([value])]
         self._instances: list[object] = []
         parts = self._levels[-1].entries
         if type(value) is list and all(map(_is_only_attributes, set(map(type, parts)))):
@@ -181,7 +123,7 @@ class BuiltinDigest:
             # The search for repeated records costs more than it can save. The next level still ends each cycle.
             are_records = is_top and max(map(len, containers)) <= _RECORD_ENTRIES
             is_top = False
-            self._levels.append(_Level(containers if are_records else _unvisited(containers, visited)))
+            self._levels.append(_entries_of(containers if are_records else _unvisited(containers, visited)))
             parts = self._levels[-1].entries
 
     def _read_instances(self) -> Iterator[object]:
@@ -190,7 +132,7 @@ class BuiltinDigest:
     def is_current(self) -> bool:
         """Return whether a new digest would be equal. This is faster, because the containers are known."""
         try:
-            has_same_instances = _are_same(self._read_instances(), self._of_instances)
+            has_same_instances = are_same(self._read_instances(), self._of_instances)
             return has_same_instances and all(level.is_current() for level in self._levels)
         except RuntimeError:  # a thread is changing a container
             return False
@@ -198,7 +140,7 @@ class BuiltinDigest:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, BuiltinDigest):
             return False
-        return self._levels == other._levels and _are_same(self._of_instances, other._of_instances)
+        return self._levels == other._levels and are_same(self._of_instances, other._of_instances)
 
 
 def _unvisited(containers: list[Any], visited: set[int]) -> list[Any]:
@@ -229,16 +171,21 @@ class _OriginHash:
         self.hash.update(data)
 
 
-@without_garbage_collection()  # pickle's memo keeps its temporary objects until the end
 def digest(
-    value: object, *, with_generators: bool = False, lazy: LazyAttributes | None = None
+    value: object,
+    *,
+    with_generators: bool = False,
+    caches: Caches | None = None,
+    generators: list[object] | None = None,
 ) -> object | None:
     """Return a value that compares equal until this object changes, or None if the object cannot be pickled.
 
-    The states of random generators count only if `with_generators` is True.
+    The states of random generators count only if `with_generators` is True. Otherwise they are added to `generators`.
+    Without `caches`, no `cached_property` counts.
     """
     if is_large_container(value):
-        with contextlib.suppress(ValueError, RuntimeError):  # RuntimeError: a thread changes it
+        # RuntimeError: a thread changes it
+        with contextlib.suppress(ValueError, RuntimeError), without_garbage_collection():
             return BuiltinDigest(value)
     result = _OriginHash()
     if is_bare_array(value, type(value)) and is_common(value):
@@ -248,12 +195,14 @@ def digest(
         return result.hash.digest(), value.dtype, value.shape, value.flags.c_contiguous
     hasher = _Hasher(result)
     hasher.ignores_generators = not with_generators
-    hasher.lazy = lazy
+    hasher.caches = caches
     try:
-        with collecting():
+        with collecting(), without_garbage_collection():  # the memo keeps all temporary objects until the end
             hasher.dump(_state(value))
     except Exception:  # the class of the value may raise any error
         return None
+    if generators is not None:
+        generators += hasher.generators
     return result.hash.digest(), hasher.columns
 
 

@@ -13,10 +13,10 @@ import datetime
 import functools
 import gc
 import logging
-import operator
+import sys
 import weakref
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from hashlib import sha256
 from numbers import Number
@@ -25,6 +25,7 @@ from types import (
     BuiltinFunctionType,
     CodeType,
     FunctionType,
+    GetSetDescriptorType,
     MappingProxyType,
     MemberDescriptorType,
     MethodType,
@@ -37,6 +38,7 @@ from rustray._base.model.atoms import ATOMS
 from rustray._base.system.memory import without_garbage_collection
 from rustray._integrations import package_of
 from rustray._integrations.array_copies import is_closed_array, numbers_of, objects_in_cells
+from rustray._values.entries import Entries, are_same, of_types
 
 T = TypeVar("T")
 Step = tuple[str, Any]
@@ -47,6 +49,7 @@ _NOT_DATA = ModuleType, BuiltinFunctionType, CodeType, logging.Logger, weakref.r
 _CONTAINERS = dict, list, set, deque
 _READABLE_BASES = frozenset({*_CONTAINERS, OrderedDict, defaultdict, SimpleNamespace, object})
 _HOLDERS = MethodType, MappingProxyType, functools.partial
+_SETS = set, frozenset
 _BUILTIN = frozenset({dict, list, tuple, set, frozenset})
 
 
@@ -129,9 +132,9 @@ class Contents(NamedTuple):
 
     def has_items_of(self, other: Contents) -> bool:
         """Return whether both have the very same keys and items."""
-        if len(self.items) != len(other.items) or not all(map(operator.is_, self.items, other.items)):
+        if len(self.items) != len(other.items) or not are_same(self.items, other.items):
             return False
-        return all(map(operator.is_, self.keys or (), other.keys or ()))
+        return are_same(self.keys or (), other.keys or ())
 
 
 def contents_of(value: Any) -> Contents:
@@ -150,14 +153,14 @@ def contents_of(value: Any) -> Contents:
         return Contents(None, objects_in_cells(value), {})
     if issubclass(kind, dict):
         base: Any = OrderedDict if issubclass(kind, OrderedDict) else dict
-        return Contents(list(base.keys(value)), list(base.values(value)), _attributes_of(value))
+        return Contents(list(base.keys(value)), list(base.values(value)), attributes_of(value))
     for base in (list, tuple, set, frozenset, deque):
         if issubclass(kind, base):
-            return Contents(None, list(base.__iter__(value)), _attributes_of(value))
-    return Contents(None, [], _attributes_of(value))
+            return Contents(None, list(base.__iter__(value)), attributes_of(value))
+    return Contents(None, [], attributes_of(value))
 
 
-def _attributes_of(value: object) -> dict[str, Any]:
+def attributes_of(value: object) -> dict[str, Any]:
     kind: Any = type(value)
     attributes = {}
     if kind.__dictoffset__:
@@ -184,10 +187,24 @@ def _data_in_code(code: Any) -> dict[str, Any]:
     return data
 
 
+@by_class
+def _has_only_dict(kind: Any) -> bool:
+    """Return whether `vars` gives the whole contents of an instance, without running the code of its class."""
+    if role_of(kind) is not Role.OPEN or issubclass(kind, _CONTAINERS + _HOLDERS) or slots_of(kind):
+        return False
+    descriptors = [vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base)]
+    is_ordinary = kind.__getattribute__ is object.__getattribute__
+    return is_ordinary and set(map(type, descriptors)) == {GetSetDescriptorType}
+
+
+def _kinds_without_values(parts: list[object]) -> set[type]:
+    return {kind for kind in set(map(type, parts)) - ATOMS if role_of(kind) is not Role.VALUE}
+
+
 def without_values(parts: list[object]) -> list[object]:
     """Return the parts that have an identity, or that may contain such objects."""
-    kinds = {kind for kind in set(map(type, parts)) - ATOMS if role_of(kind) is not Role.VALUE}
-    return [part for part in parts if type(part) in kinds] if kinds else []
+    kinds = _kinds_without_values(parts)
+    return of_types(parts, kinds) if kinds else []
 
 
 def objects_in(
@@ -204,19 +221,30 @@ def objects_in(
     found: dict[int, object] = {}
     level = without_values(list(values))
     while level and not (limit and len(found) >= limit):
-        new = {id(value): value for value in level[:limit] if id(value) not in found}
-        found |= new
         builtin = []
-        parts = []
-        for key, value in new.items():
+        parts: list[object] = []
+        for value in level[:limit]:
+            key = id(value)
+            if key in found:
+                continue
+            found[key] = value
             if key in known or (stops_at and stops_at(value)):
                 continue
-            if type(value) in _BUILTIN:
+            kind = type(value)
+            if kind in _BUILTIN:
                 builtin.append(value)
+            elif _has_only_dict(kind):
+                parts += dict.values(vars(value))
             else:
                 parts += contents_of(value).children()
         level = without_values(parts + gc.get_referents(*builtin))
     return found
+
+
+def reference_counts(objects: Mapping[int, object]) -> list[int]:
+    """Return how many references each of these objects has, apart from the one in this mapping."""
+    (alone,) = map(sys.getrefcount, {0: object()}.values())
+    return [count - alone for count in map(sys.getrefcount, objects.values())]
 
 
 def _is_portable(key: Any) -> bool:
@@ -244,19 +272,19 @@ def _signature(member: object, depth: int = 3) -> str:
 
 def steps_in(value: object, contents: Contents) -> Iterator[tuple[Step, object]]:
     """Yield each step from an object that does not lead to a plain value, and where it leads."""
-    wanted = set(map(id, without_values(contents.children())))
+    wanted = _kinds_without_values(contents.children())
     if not wanted:
         return
     for name, part in contents.attributes.items():
-        if id(part) in wanted:
+        if type(part) in wanted:
             yield ("attribute", name), part
     if contents.keys is not None:
         for position, (key, part) in enumerate(zip(contents.keys, contents.items, strict=True)):
-            if id(key) in wanted:
+            if type(key) in wanted:
                 yield ("key", position), key
-            if id(part) in wanted:
+            if type(part) in wanted:
                 yield ("item", key) if _is_portable(key) else ("value", position), part
-    elif isinstance(value, set | frozenset):
+    elif isinstance(value, _SETS):
         by_signature = defaultdict(list)
         for part in without_values(contents.items):
             by_signature[_signature(part)].append(part)
@@ -265,13 +293,74 @@ def steps_in(value: object, contents: Contents) -> Iterator[tuple[Step, object]]
                 yield ("member" if len(parts) == 1 else _TWIN, signature), part
     else:
         for position, part in enumerate(contents.items):
-            if id(part) in wanted:
+            if type(part) in wanted:
                 yield ("item", position), part
 
 
 def is_ambiguous(path: Iterable[Step]) -> bool:
     """Return whether a path leads through one of several members of a set that look alike."""
     return any(kind == _TWIN for kind, _key in path)
+
+
+def twins_in(values: Iterable[object]) -> list[object]:
+    """Return the members of sets that look alike. A list of them gives each a path that another process can follow."""
+    objects = list(objects_in(values).values())
+    kinds = {kind for kind in set(map(type, objects)) if issubclass(kind, set | frozenset)}
+    steps = (step for value in of_types(objects, kinds) for step in steps_in(value, contents_of(value)))
+    return [member for (kind, _signature), member in steps if kind == _TWIN]
+
+
+class Reading:
+    """The contents of some objects at one moment. `Entries` reads most of them, without a call for each.
+
+    Attributes
+    ----------
+    instances, others
+        The objects that have nothing but a `__dict__`, and those that are no built-in containers either.
+    """
+
+    def __init__(self, objects: Iterable[Any]) -> None:
+        self._dicts: list[Any] = []
+        self._sequences: list[Any] = []
+        self.instances: list[Any] = []
+        self.others: list[Any] = []
+        for value in objects:
+            kind = type(value)
+            if kind is dict:
+                self._dicts.append(value)
+            elif kind in _BUILTIN:
+                self._sequences.append(value)
+            elif _has_only_dict(kind):
+                self.instances.append(value)
+            else:
+                self.others.append(value)
+        self._attributes = list(map(vars, self.instances))
+        self._dicts += self._attributes
+        self._entries = Entries(self._sequences, self._dicts)
+        self._contents = {id(value): contents_of(value) for value in self.others}
+
+    @property
+    def sets(self) -> list[object]:
+        return [value for value in self._sequences + self.others if isinstance(value, _SETS)]
+
+    @functools.cached_property
+    def _attributes_by_id(self) -> dict[int, object]:
+        return dict(zip(map(id, self.instances), self._attributes, strict=True))
+
+    def contents(self, value: Any) -> Contents:
+        if type(value) in _BUILTIN:
+            return Contents(*self._entries.of(value), {})
+        if id(value) in self._contents:
+            return self._contents[id(value)]
+        names, parts = self._entries.of(self._attributes_by_id[id(value)])
+        return Contents(None, [], dict(zip(names or (), parts, strict=True)))
+
+    def may_have_changed(self) -> list[object]:
+        """Return the objects that need a comparison of their contents."""
+        if are_same(map(vars, self.instances), self._attributes) and self._entries.is_current():
+            return self.others
+        own_dicts = self._dicts[: len(self._dicts) - len(self._attributes)]
+        return own_dicts + self._sequences + self.instances + self.others
 
 
 class Inventory:
@@ -282,7 +371,8 @@ class Inventory:
 
     def __init__(self, roots: Mapping[str, object], known: Container[int] = ()) -> None:
         self.roots = roots
-        self.contents: dict[int, Contents] = {}
+        self.ambiguous: set[int] = set()  # the ids of the objects found so far whose paths are ambiguous
+        self._reading: Reading | None = None
         self._known = known
         self._steps: dict[int, list[tuple[Step, object]]] = {}
         self._children: dict[int, dict[Step, object]] = {}
@@ -293,12 +383,18 @@ class Inventory:
             if role_of(type(value)) is Role.VALUE:
                 self._parents.setdefault(id(value), (None, ("root", name)))
             else:
-                self._add(value, None, ("root", name))
+                self._add(None, [(("root", name), value)])
 
-    def _add(self, value: object, parent: int | None, step: Step) -> None:
-        if id(value) not in self._parents and id(value) not in self._known:
-            self._parents[id(value)] = parent, step
-            (self._sets if isinstance(value, set | frozenset) else self._waiting).append(value)
+    def _add(self, parent: int | None, steps: Iterable[tuple[Step, object]]) -> None:
+        parents = self._parents
+        is_in_twin = parent in self.ambiguous
+        for step, child in steps:
+            key = id(child)
+            if key not in parents and key not in self._known:
+                parents[key] = parent, step
+                if is_in_twin or step[0] == _TWIN:
+                    self.ambiguous.add(key)
+                (self._sets if isinstance(child, _SETS) else self._waiting).append(child)
 
     @functools.cached_property
     def objects(self) -> dict[int, object]:
@@ -307,12 +403,17 @@ class Inventory:
             return found
         return {key: value for key, value in found.items() if key not in self._known}
 
-    def read_all(self) -> None:
+    @property
+    def is_searched(self) -> bool:
+        return "objects" in vars(self)
+
+    def read_all(self) -> Reading:
         """Read all objects now. Paths then lead to the same objects, whatever happens to their containers."""
-        for value in self.objects.values():
-            self._read(value)
-            if isinstance(value, set | frozenset):  # its members are known by their present content
+        if self._reading is None:
+            self._reading = Reading(self.objects.values())
+            for value in self._reading.sets:  # their members are known by their present content
                 self._steps_from(value)
+        return self._reading
 
     def _steps_from(self, value: object) -> list[tuple[Step, object]]:
         if id(value) not in self._steps:
@@ -320,32 +421,43 @@ class Inventory:
         return self._steps[id(value)]
 
     def _read(self, value: object) -> Contents:
-        if id(value) not in self.contents:
-            self.contents[id(value)] = contents_of(value)
-        return self.contents[id(value)]
+        if self._reading is not None and id(value) in self.objects:
+            return self._reading.contents(value)
+        return contents_of(value)
 
-    @without_garbage_collection()  # it would visit all the user's objects many times
+    def last_step(self, value: object) -> tuple[int | None, Step]:
+        """Return the id of the object that holds one of the `objects`, and the step from there. Raises LookupError."""
+        key = id(value)
+        if key not in self._parents:
+            self._search(key)
+        return self._parents[key]
+
     def path_of(self, value: object) -> tuple[Step, ...]:
-        """Return the path of one of the `objects`. Raises LookupError. The search continues where it has stopped."""
-        while id(value) not in self._parents:
-            # A set is the last choice, because its members may look alike.
-            part = self._waiting.popleft() if self._waiting else self._sets.pop()
-            for step, child in self._steps_from(part):
-                self._add(child, id(part), step)
-        steps = []
-        key: int | None = id(value)
-        while key is not None:
-            key, step = self._parents[key]
+        """Return the path of one of the `objects`. Raises LookupError."""
+        parent, step = self.last_step(value)
+        steps = [step]
+        while parent is not None:
+            parent, step = self._parents[parent]
             steps.append(step)
         return tuple(reversed(steps))
 
-    @without_garbage_collection()
-    def follow(self, path: Iterable[Step]) -> object:
+    @without_garbage_collection()  # it would visit all the user's objects many times
+    def _search(self, key: int) -> None:
+        """Continue where the last search has stopped."""
+        while key not in self._parents:
+            # A set is the last choice, because its members may look alike.
+            part = self._waiting.popleft() if self._waiting else self._sets.pop()
+            self._add(id(part), self._steps_from(part))
+
+    def follow(self, path: Sequence[Step]) -> object:
         """Return the object at the end of a path. Raises LookupError."""
-        (_root, name), *steps = path
-        value = self.roots[name]
-        for step in steps:
-            if id(value) not in self._children:
-                self._children[id(value)] = dict(self._steps_from(value))
-            value = self._children[id(value)][step]
+        value = self.roots[path[0][1]]
+        for step in path[1:]:
+            value = self.children(value)[step]
         return value
+
+    def children(self, value: object) -> Mapping[Step, object]:
+        if id(value) not in self._children:
+            with without_garbage_collection():
+                self._children[id(value)] = dict(self._steps_from(value))
+        return self._children[id(value)]

@@ -1,8 +1,9 @@
 """Random loops with aliases, views, cycles, loop-carried values and changed inputs. They are equal or refused.
 
 `python -m tests.support.hostile_loops FIRST LAST [--tables | --libraries | --functions]` tries these seeds, and prints
-the share that runs. Every third seed is a loop of `changing_values`.
-With `--libraries` all are, and they need PyTorch and xarray. `--functions` puts each loop into a function.
+the share that runs. Every seventh seed is a loop of `hidden_changes`, and a third of the others are of
+`changing_values`. With `--libraries` all others are, and they need PyTorch, xarray and astropy.
+`--functions` puts each loop into a function.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from rustray._base.errors import OptionError
 from rustray._base.text.hidden_names import with_user_names
 from rustray._loops.kernel.replay import IN_TRY
 from rustray._loops.worker.guards import EARLIER_ITERATION
-from tests.support import changing_values
+from tests.support import changing_values, hidden_changes
 from tests.support.loops import assert_equal_variables, described
 from tests.support.loops_in_process import LocalNotebook
 
@@ -60,7 +61,7 @@ def sharing(*values):
     return [numbers.get(id(value), -1) for value in waiting]
 total, count, best, winner, previous, stack = 0.1, 0, -9.0, None, 0.0, np.zeros(0)
 """
-_SETUP += changing_values.SETUP
+_SETUP += changing_values.SETUP + hidden_changes.SETUP
 _TABLE_SETUP = """
 import csv, pathlib
 class Station:
@@ -330,6 +331,8 @@ _BLOCKS = ["if y > 0.45:", "if i % 2:", "for j in range(i % 3):", "try:", "if i 
 def hostile_loop(seed: int, *, with_tables: bool, with_libraries: bool = False) -> str:
     """`with_tables` chooses the lines with pandas, files, and objects as keys."""
     choice = random.Random(seed)
+    if seed % 7 == 6:
+        return hidden_changes.loop(choice, with_libraries=with_libraries)
     if with_libraries or seed % 3 == 2:
         return changing_values.loop(choice, with_tables=with_tables, with_libraries=with_libraries)
     families = choice.sample(_TABLE_FAMILIES if with_tables else _FAMILIES, choice.choice([1, 1, 2, 3]))

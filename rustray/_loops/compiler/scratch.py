@@ -9,13 +9,13 @@ import ast
 import sys
 from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray._cells.code.assigned_names import top_level
 from rustray._loops.compiler.effects import Effects, is_plain_attribute
 from rustray._loops.compiler.reach import Reach
 from rustray._loops.compiler.syntax import blocks_of, chain_of, head_of, root_of
-from rustray._loops.scratch import Scratch
+from rustray._loops.scratch import Scratch, entries_of, holders_of
 
 
 class Setting(NamedTuple):
@@ -45,13 +45,19 @@ def prove_scratch(name: str, effects: Effects) -> ScratchProof | None:
     targets = []
     for node in top_level(scope.statements):
         match node:
-            case ast.Assign([target]) if root_of(target) == name and (key := _key(target, value)) is not None:
+            case ast.Assign([target]) if root_of(target) == name and (key := _path(target, value)):
                 settings[node] = [Setting(key, node.value, f"{ast.unparse(target)} = _0")]
                 targets.append(target)
     changes = [part for part in effects.changes(*scope.statements) if root_of(part) == name]
     if not settings or changes != targets:
         return None
-    reach = Reach(scope, name, [value])
+    paths: set[Any] = {setting.key for (setting,) in settings.values()}
+    holders = {id(holder): holder for path in paths for holder in holders_of(value, path)}
+    places = {(id(holders_of(value, path)[-1]), path[-1]): path for path in paths}
+    replaces_holder = any(id(entries_of(holders[owner]).get(key)) in holders for owner, key in places)
+    if replaces_holder or len(places) < len(paths):  # two paths may lead to the same dict
+        return None
+    reach = Reach(scope, name, holders.values())
     steps = {statement: Step([setting.key], setting.value) for statement, (setting,) in settings.items()}
     keys = keys_before_each_use(scope.statements, steps, reach)
     if not keys or reach.is_in_module_or_class():
@@ -59,10 +65,19 @@ def prove_scratch(name: str, effects: Effects) -> ScratchProof | None:
     return ScratchProof(Scratch(name, keys), settings, reach)
 
 
+def _path(target: ast.expr, value: object) -> tuple[object, ...]:
+    """Return the literal keys and the plain attributes that lead to the target of an assignment, or ()."""
+    path: list[object] = []
+    for link in chain_of(target)[1:]:
+        if path:
+            value = entries_of(value).get(path[-1])
+        if (key := _key(link, value)) is None:
+            return ()
+        path.append(key)
+    return tuple(path)
+
+
 def _key(target: ast.expr, value: object) -> object:
-    """Return the literal key or the plain attribute that an assignment sets, or None."""
-    if len(chain_of(target)) != 2:
-        return None
     match target:
         case ast.Subscript(slice=ast.Constant(key)) if type(value) in (dict, defaultdict, OrderedDict):
             return sys.intern(key) if type(key) is str else key  # a digest sees the identity of strings

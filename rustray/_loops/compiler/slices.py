@@ -4,13 +4,17 @@ A hidden variable of the `for` line then replaces the item, and the rules for in
 
 - For a list or a dict, it has the item itself. `xs[i] = y` becomes `item = y`, and the simple write `xs[i] = item`.
 - For an array, it has the view `a[i:i + 1]`. So an assignment converts its value, and `a[i]` is a view or a number.
+
+Nothing else can reach the variable, so `len(xs)` is a constant, and no use of the items.
 """
 
 from __future__ import annotations
 
 import ast
+import sys
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 from numbers import Integral
 from typing import Any, NamedTuple
 
@@ -18,43 +22,115 @@ from rustray._base.text.hidden_names import item_name
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import find_uses
 from rustray._integrations import class_name
+from rustray._integrations.array_copies import memory_of
+from rustray._integrations.random_numbers import is_generator
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.reach import Reach
-from rustray._loops.compiler.syntax import replaced
+from rustray._loops.compiler.syntax import replaced, write_of
+from rustray._pickling.serialization.random_generators import is_global
+from rustray._values.inventory import has_identity, objects_in, without_values
+from rustray._values.overlaps import Parts, parts_in
+from rustray._values.parts import MAX_PARTS
 
+COMMON_BYTES = 100_000
+_SAMPLE = 10
+_CONTAINERS = list, tuple, dict, defaultdict, OrderedDict, set, frozenset
 AllInputs = Callable[[], Sequence[Mapping[str, object]] | None]
 """Returns the variables of the `for` line for each input, or None if the inputs cannot be read ahead."""
 
 
 class Sliced(NamedTuple):
-    """The new body, and the `items` for all inputs. They are None if each iteration assigns its item first."""
+    """The new body, and the `items` for all inputs. They are None if no iteration reads its old item.
+
+    `length` has replaced `len(xs)`, or is None.
+    """
 
     statements: list[ast.stmt]
     items: list[object] | None
+    length: int | None = None
+
+
+def may_change_items(effects: Effects) -> set[str]:
+    """Return `sims` for `simulate(sims[i])`, `sims[i].rate()` and `len(sims)`, if an iteration could change an item."""
+    scope = effects.scope
+    indexed = set()
+    measured = set()
+    for node in top_level(scope.statements):
+        match node:
+            case ast.Subscript(ast.Name(name), key):
+                if all(isinstance(part, ast.Name) and part.id in scope.targets for part in _parts(key)):
+                    indexed.add(name)
+            case ast.Call(ast.Name("len"), [ast.Name(name)]):
+                measured.add(name)
+    of_inputs = Parts(parts_in(scope.inputs[:1], limit=MAX_PARTS)) if measured else Parts([])
+    names = set()
+    for name in (indexed | measured) & scope.outside.keys():
+        value: Any = scope.outside[name]
+        if type(value) not in _CONTAINERS:
+            if name in measured and of_inputs.has_view_of(value):
+                names.add(name)
+        elif items := without_values(
+            list(islice(value.values() if isinstance(value, dict) else value, _SAMPLE))
+        ):
+            if name not in indexed or _can_be_inputs(items):
+                names.add(name)
+    return names
+
+
+def _can_be_inputs(items: list[object]) -> bool:
+    """Judge the items by the first two. Each input brings its own copy of all its parts.
+
+    So items with a common generator stay in their variable, where it gets streams. So do items with a large common
+    part, and the guards refuse their change.
+    """
+    first, second = (objects_in(items[at : at + 1], limit=MAX_PARTS) for at in (0, 1))
+    common = [first[key] for key in first.keys() & second.keys()]
+    if any(is_generator(part) and not is_global(part) for part in common):
+        return False
+    if any(is_generator(part) and not is_global(part) for part in first.values()):
+        return True
+    size = sum(array.nbytes for part in common for array in memory_of(part))
+    size += sum(sys.getsizeof(part) for part in common if type(part) in _CONTAINERS)
+    return size < COMMON_BYTES and any(map(has_identity, first.values()))
 
 
 def prove_sliced(name: str, effects: Effects, all_inputs: AllInputs) -> Sliced | None:
     scope = effects.scope
-    value = scope.outside[name]
+    value: Any = scope.outside[name]
     is_array = class_name(type(value)) == "numpy.ndarray"
-    if not (is_array or type(value) in (list, dict, defaultdict, OrderedDict)):
+    if not (is_array or type(value) in _CONTAINERS):
         return None
-    nodes = list(top_level(scope.statements))
+    calls = [
+        node for node in top_level(scope.statements) if isinstance(node, ast.Call) and len(node.args) == 1
+    ]
+    lengths = [call for call in calls if scope.function(call) is len and _is_name(call.args[0], name)]
+    constants = [(call, ast.copy_location(ast.Constant(len(value)), call)) for call in lengths]
+    statements = replaced(scope.statements, constants)
+    nodes = list(top_level(statements))
     uses = [node for node in nodes if isinstance(node, ast.Subscript) and _is_name(node.value, name)]
     # This also finds the variables of comprehensions, which may hide an index or the variable.
     assigned = {
         node.id for node in nodes if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)
     }
     indexes = set(scope.targets) - assigned - scope.uses.binds
-    of_writes = {write.root for write in effects.writes.values()}
-    if name in assigned or of_writes.issuperset(use.value for use in uses):  # simple writes need no proof
+    of_writes = {write.root for write in map(write_of, nodes) if write}
+    has_only_writes = bool(uses) and of_writes.issuperset(use.value for use in uses)  # these need no proof
+    if name in assigned or has_only_writes or not (uses or lengths):
         return None
-    reach = Reach(scope, name, [value])
-    if reach.is_used_by(*replaced(scope.statements, [(use.value, ast.Constant(None)) for use in uses])):
+    # No view changes the length of its array.
+    reach = Reach(scope, name, [] if is_array and not uses else [value])
+    if reach.is_used_by(*replaced(statements, [(use.value, ast.Constant(None)) for use in uses])):
         return None
     prove = _of_array if is_array else _of_container
-    sliced = prove(_Uses(name, value, uses, indexes), scope.statements, all_inputs)
-    return None if sliced is None or reach.is_in_module_or_class() else sliced
+    sliced = (
+        prove(_Uses(name, value, uses, indexes), statements, all_inputs) if uses else Sliced(statements, None)
+    )
+    if sliced is None or reach.is_in_module_or_class():
+        return None
+    if not lengths:
+        return sliced
+    may_add_keys = bool(uses) and sliced.items is None and isinstance(value, dict)
+    return None if may_add_keys else sliced._replace(length=len(value))
 
 
 class _Uses(NamedTuple):
@@ -96,7 +172,7 @@ def _of_container(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs
         return None
     rewriter = _ItemRewriter(uses)
     body = rewriter.visit(replaced(ast.Module(statements, []), [])).body
-    if rewriter.has_other_change:
+    if rewriter.has_other_change or isinstance(uses.value, set | frozenset):
         return None
     if not any(use.name == item_name(uses.name) for use in find_uses(body).inputs):
         return (
@@ -108,7 +184,7 @@ def _of_container(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs
     if not isinstance(key, ast.Tuple):
         keys = [parts[0] for parts in keys]
     container = uses.value
-    if isinstance(container, list):
+    if isinstance(container, list | tuple):
         keys = [_position(index, len(container)) for index in keys]
         if None in keys:
             return None

@@ -77,9 +77,13 @@ class EarlyWrites:
         state = self._state
         originals = self._replay.originals
         assert originals is not None
-        originals.release_inputs(state)
+        try:
+            originals.follow(state)
+        except Exception as error:
+            state.fail(error)
+            raise
         writes = self._replay.writes
-        if originals.changes and writes.phase is Phase.EARLY:
+        if originals.must_wait and writes.phase is Phase.EARLY:
             writes.wait("let the body change a copy of its input")
             state.loop.memory_advice = WAITING.format(writes.needed_change)
             state.set_written(state.loop.written, is_writing=False)
@@ -92,7 +96,7 @@ class EarlyWrites:
                     rows = rows_of(state, state.layout.name, self._portion())
                     # Only a loaded row shows whether its iteration has changed its input.
                     rows = rows._replace(
-                        records=itertools.takewhile(lambda _row: not originals.changes, rows.records)
+                        records=itertools.takewhile(lambda _row: not originals.must_wait, rows.records)
                     )
                     with self._replay.measuring(state.elapsed_s):
                         self._replay.run_early(rows, self._space)

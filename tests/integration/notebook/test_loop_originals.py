@@ -118,6 +118,58 @@ def test_resume_does_not_change_an_input_twice(notebook: Notebook, option: str, 
     assert value_of(notebook, COUNTS) == [1] * 4
 
 
+LAZY = """
+import functools
+class Run(Sim):
+    data = functools.cached_property(lambda self: [self.k])
+runs = [Run(k) for k in range(4)]
+"""
+READS = "out = []\nfor run in runs:\n    check(run.k)\n    out.append(sum(run.data))"
+
+
+@pytest.mark.parametrize(("option", "written"), [("", [0, 1]), ("--keep-errors", [0, 1, 3])])
+def test_a_filled_cache_makes_no_loop_wait_and_blocks_no_resume(
+    notebook: Notebook, option: str, written: list[int]
+) -> None:
+    start(notebook, bad=2)
+    value_of(notebook, LAZY)
+    notebook.run(f"%%remote --map --name lazy {option}\n{READS}")
+    assert value_of(notebook, "out") == written
+    notebook.run(REPAIR)
+    assert "1 computed" in notebook.run(f"%%remote --map --name lazy --resume\n{READS}").card
+    assert value_of(notebook, "[vars(run)['data'] for run in runs]") == [[0], [1], [2], [3]]
+
+
+def test_a_shared_change_is_refused_at_the_first_result(notebook: Notebook, tmp_path: Path) -> None:
+    start(notebook)
+    notebook.make_gate(tmp_path / "never")
+    notebook.run("for sim in sims: sim.runs = sims[0].runs\ndef wait(k): k and gate.wait()")
+    loop = "for sim in sims:\n    wait(sim.k)\n    sim.runs.append(1)"
+    shown = notebook.run(f"%%remote --map --retries 0\n{loop}")
+    assert "also a part of another input" in shown.text["stderr"]
+    assert value_of(notebook, COUNTS) == [0] * 4
+
+
+ESTIMATORS = """
+import numpy as np
+from sklearn.base import clone
+from sklearn.mixture import GaussianMixture
+X = np.random.default_rng(0).normal(size=(30, 2))
+mixture = GaussianMixture(2, random_state=np.random.RandomState(0)).fit(X)
+"""
+
+
+def test_the_workers_do_not_repeat_the_draws_of_an_estimator(notebook: Notebook) -> None:
+    value_of(notebook, ESTIMATORS)
+    draws = "out = [float(mixture.sample(1)[0].sum()) for k in range(6)]"
+    assert "add --private mixture" in notebook.run(f"%%remote --map\n{draws}").text["stderr"]
+    notebook.run(f"%%remote --map --private mixture\n{draws}")
+    assert value_of(notebook, "len(set(out))") == 6
+    fits = "[float(clone(mixture).fit(X[k:]).lower_bound_) for k in range(3)]"
+    notebook.run(f"%%remote --map\nout = {fits}")
+    assert value_of(notebook, f"out == {fits}")
+
+
 def test_the_cache_gives_the_present_objects(notebook: Notebook) -> None:
     for _attempt in range(2):
         start(notebook)

@@ -211,7 +211,7 @@ REFUSED = {
         "for image in images:\n    image.paste(9, (0, 0, 1, 1))\n    image.info['a'] = slow(1)",
         "cannot put",
     ),
-    "read_by_the_body": ("", "for s in sims: out.append(s.run().k + len(sims))", "does not read `sims`"),
+    "read_by_the_body": ("", "for s in sims: out.append(s.run().k + sims[0].k)", "does not read `sims`"),
     "read_by_an_ordered_line": (
         "",
         "for s in sims:\n    s.run()\n    out.append((len(out), len(sims[2].history)))",

@@ -204,11 +204,6 @@ def test_private_is_not_advised_for_results(name: str) -> None:
         ("filter_sees_the_writes", "in (x for", "in list(x for"),
         ("inputs_are_rows_of_the_array", "enumerate(grid)", "enumerate(copy.deepcopy(grid))"),
         ("queue_grows", "in todo", "in todo.copy()"),
-        (
-            "write_through_a_short_name",
-            'runs[key]\n            run["',
-            'dict(rain=2)\n            runs[key]["',
-        ),
         ("handler_hides_an_earlier_variable", "if x < 1", "base = 0\n            if x < 1"),
         ("worker_times_an_ordered_line", "svd(matrices[n])", "svd(np.eye(n))"),
         (
