@@ -22,8 +22,8 @@ from rustray._engines.records import CallServer, Hello, ProgramTag, StartSync
 from rustray._runtime.client.session import Session
 from rustray._runtime.project.cleanup import remove_unused_copies
 from rustray._runtime.project.file_server import ProjectFileServer
-from rustray._runtime.project.machines import VersionTables
-from rustray._runtime.project.program import LEAVE_S, ForeignCluster, ProgramFiles
+from rustray._runtime.project.machines import ForeignCluster, VersionTables
+from rustray._runtime.project.program import LEAVE_S, ProgramFiles
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -87,11 +87,13 @@ class Program(WorkerFiles):
 
     def folder_of(self, channel: EngineChannel) -> str:
         """Update the files of a task, and return its working directory or "". Raises RuntimeEnvSetupError."""
-        self._entering = channel
-        try:
-            self.before_task()
-        finally:
-            self._entering = None
+        with self._lock:  # another thread may begin a task with another scope
+            self._entering = channel
+            self.scope = channel.scope
+            try:
+                self.before_task()
+            finally:
+                self._entering = None
         return channel.environment.folder and self._place(channel.environment.folder)
 
     def keep_copy(self) -> None:

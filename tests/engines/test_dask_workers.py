@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import sys
 from collections.abc import Iterator
@@ -115,3 +116,60 @@ def test_tasks_wait_in_the_scheduler_for_any_worker(
     counts = "lambda dask_scheduler: (len(dask_scheduler.tasks), len(dask_scheduler.queued))"
     eventually(lambda: run(notebook, f"client.run_on_scheduler({counts})").value == "(5, 3)", pause=0.2)
     (tmp_path / "end").touch()
+
+
+@pytest.mark.parametrize("threads", [1, 2])
+def test_a_stop_checks_the_written_files_while_an_iteration_blocks(
+    notebook: Notebook, pods: DaskPods, tmp_path: Path, threads: int
+) -> None:
+    pods.add_worker("only", f"--nthreads={threads}")
+    run(notebook, f"pipe = '{tmp_path}/pipe'\nos.mkfifo(pipe)\nos.mkdir('out')")
+    # With this limit, the cell ends only if the check of the files gets a thread.
+    run(notebook, f"from rustray._maps.saved.writing import stamping\nstamping.LAST_LOOK_S = {2 * START_S}")
+    # The first iteration that runs has a result, and the second one blocks. A worker may take them in any order.
+    loop = """%%remote --map --resume --name solver
+for number in range(4):
+    open(f"out/{number}.txt", "w").close()
+    if len(os.listdir("out")) > 1:
+        open(f"{pipe}.waiting", "w").close()
+        open(pipe).close()
+"""
+    cell = notebook.start(loop)
+    eventually((tmp_path / "pipe.waiting").exists, START_S)
+    notebook.interrupt()
+    shown = notebook.finish(cell)
+    assert "still running" in shown.card + shown.error + shown.text["stderr"]
+
+
+COUNT_BYTES = """
+from rustray._engines.driver_service import DriverService
+answer, traffic = DriverService.answer, []
+
+def counting(service, request):
+    reply = answer(service, request)
+    traffic.append((len(request), len(reply)))
+    return reply
+
+DriverService.answer = counting
+"""
+
+
+def test_a_loop_does_not_copy_its_files_to_each_worker(
+    notebook: Notebook, pods: DaskPods, tmp_path: Path
+) -> None:
+    for number in range(8):
+        pods.add_worker(f"worker{number}")
+    run(notebook, f"client.wait_for_workers(8)\nos.mkdir('figures')\n{COUNT_BYTES}")
+    # The cache scans the files at the end. For that, one worker needs all of them.
+    loop = """%%remote --map --cache
+for name in map(str, range(1000)):
+    time.sleep(0.1)
+    with open(f"figures/{name}.bin", "wb") as file:
+        file.write(os.urandom(50_000))
+"""
+    run(notebook, loop)
+    assert len(list(tmp_path.glob("project/figures/*"))) == 1000
+    received, sent = ast.literal_eval(run(notebook, "[sum(sizes) for sizes in zip(*traffic)]").value)
+    assert sent < received
+    assert "1,000 from the cache" in run(notebook, loop).card
+    assert run(notebook, "%%remote\nlen(os.listdir('figures'))").value == "1000"

@@ -148,7 +148,9 @@ def comparing_with_plain_python(project: Project, loop: str, plain: Path) -> Ite
 def test_a_loop_equals_plain_python(project: Project, tmp_path: Path, name: str, options: str) -> None:
     loop = f"out = []\nfor i in range(4):\n    {LOOPS[name]}"
     with comparing_with_plain_python(project, loop, tmp_path / "plain"):
-        project.run(f"%%remote --map {options}\n{loop}")
+        shown = project.run(f"%%remote --map {options}\n{loop}")
+    # These loops name a folder with a file that has stayed at home.
+    assert ("may look empty" in shown.text["stderr"]) is (name in ("folder without sent files",))
 
 
 @pytest.mark.parametrize("name", LOOPS)
@@ -186,6 +188,7 @@ def test_the_cells_of_the_readme_equal_plain_python(project: Project) -> None:
         ("[path for path in Path('raw').iterdir() if path.is_file()]", "raw/scan.csv"),
         ("Path('raw/scan.csv').resolve().parent", "raw/scan.csv"),
         ("pd.read_csv('raw/scan.csv')", "raw/scan.csv"),
+        ("sqlite3.connect('raw/scan.csv')", "raw/scan.csv"),
         ("np.loadtxt('raw/scan.csv')", "raw/scan.csv"),
         ("try:\n    open('ignored/old.csv')\nexcept OSError:\n    pass", "ignored/old.csv"),
     ],
@@ -193,6 +196,36 @@ def test_the_cells_of_the_readme_equal_plain_python(project: Project) -> None:
 def test_a_file_that_has_stayed_at_home_is_an_error(project: Project, code: str, path: str) -> None:
     error = project.notebook.run(f"%%remote\n{code}").error
     assert f"add the line '!/{path}' to {project.folder}/.rustrayignore" in error
+
+
+@pytest.mark.parametrize(
+    ("body", "line"),
+    [
+        ("out.append(len(pd.read_parquet(f'sales/year={2020 + i}')))", "!/sales/"),
+        ("out.append(len(pd.read_parquet('sales')))", "!/sales/"),
+        ("out.append(subprocess.getoutput('cat raw/scan.csv 2>&-'))", "!/raw/scan.csv"),
+    ],
+)
+def test_data_that_looks_empty_gets_a_note(project: Project, body: str, line: str) -> None:
+    project.run("pd.DataFrame({'year': [2020, 2021], 'y': 1}).to_parquet('sales', partition_cols=['year'])")
+    # The last run takes all values from the cache.
+    for options in "", "--cache", "--cache":
+        shown = project.run(f"%%remote --map {options}\nout = []\nfor i in range(2):\n    {body}")
+        assert shown.text["stderr"].count(f"add the line '{line}' to {project.folder}/.rustrayignore") == 1
+
+
+def test_a_loop_counts_the_errors_that_it_has_caught(project: Project) -> None:
+    body = "try:\n        out.append(pd.read_csv('raw/scan.csv' if i else 'data/run_0.csv'))"
+    loop = f"out = []\nfor i in range(4):\n    {body}\n    except Exception:\n        continue"
+    assert "3 iterations caught an error" in project.run(f"%%remote --map\n{loop}").card
+
+
+def test_a_written_zarr_store_is_readable(project: Project) -> None:
+    project.run("import zarr")
+    create = "zarr.create_array(f'{i}.zarr', data=np.full(4, i), chunks=(2,), zarr_format=2)"
+    assert "Hidden" not in project.run(f"%%remote --map\nfor i in range(2):\n    {create}").text["stderr"]
+    for magic in "", "%%remote\n":
+        assert project.run(f"{magic}zarr.open('1.zarr', mode='r')[:].tolist()").value == "[1, 1, 1, 1]"
 
 
 def test_an_absolute_path_is_an_error(project: Project) -> None:

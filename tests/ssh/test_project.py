@@ -93,6 +93,16 @@ def test_two_days_leave_the_files_of_a_local_run(hosts: Hosts) -> None:
     assert two_days(hosts, "on-server", is_remote=True) == two_days(hosts, "on-laptop", is_remote=False)
 
 
+def test_a_server_keeps_one_copy_of_a_written_file(hosts: Hosts) -> None:
+    loop = "%%remote --map\nfor i in range(3):\n    open(f'{i}.bin', 'wb').write(bytes([i]) * 1_234_567)"
+    with closing(LaptopNotebook(hosts, "one-copy")) as notebook:
+        notebook.ok("%load_ext rustray\n%rustray init ssh://srv1 --num-cpus 2")
+        notebook.ok(loop)
+        notebook.ok("%rustray stop")
+    paths = hosts.home("srv1").glob(".rustray/data/**/*")
+    assert sum(path.is_file() and path.stat().st_size == 1_234_567 for path in paths) == 3
+
+
 def test_the_figures_of_a_loop_stand_below_their_headings(hosts: Hosts) -> None:
     # These hosts have no matplotlib.
     cell = """for i in range(6):

@@ -10,13 +10,17 @@ from typing import NamedTuple, Protocol
 from rustray._base.runtime_env import PreparedEnv
 
 
-class UnsentInput(NamedTuple):
-    """An input of a map names a file that was not sent. `name` starts at `folder`. Each map has another `id`."""
+class UnsentPath(NamedTuple):
+    """A run names this path, or a folder with it, but it was not sent.
+
+    `name` starts at `folder`, and ends with "/" for a folder that has too many entries. `note` says what to do.
+    The user gets one note for each `topic`.
+    """
 
     folder: str
     name: str
     note: str
-    id: str
+    topic: str
 
 
 class AbsolutePath(NamedTuple):
@@ -49,7 +53,7 @@ class ProjectState(NamedTuple):
     """The synced folders. For each, the folder in `proofs` that decides whether tasks use a copy."""
     created_ns: int
     """The driver's time of this state."""
-    unsent_input: UnsentInput | None
+    unsent: list[UnsentPath]
     absolute_path: AbsolutePath | None = None
 
 
@@ -57,7 +61,7 @@ class DriverFiles(Protocol):
     """The methods are described at `project.program.ProgramFiles`."""
 
     def prepare(self, env: PreparedEnv | None, is_detached: bool) -> None: ...
-    def check_inputs(self, values: Iterable[object]) -> None: ...
+    def check_unsent(self, values: Iterable[object], run: str) -> None: ...
     def check_absolute_paths(self, values: Iterable[object]) -> None: ...
     def list_files(self) -> list[tuple[str, int | None, str]]: ...
     def receive(self) -> None: ...

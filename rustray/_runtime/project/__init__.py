@@ -14,9 +14,10 @@ for it.
 4. Nothing is sent until a worker needs a copy. A worker uses a folder itself if it can prove that it is shared.
 5. A copy never gets back a version that was written in it. Its own file is at least as new, and may still be open.
 6. A delivered version is never delivered again, and an undelivered version is never removed: see `receipts.py`.
+7. The files that a map has written are an exception to rule 1 for its own tasks: see `ProjectFileServer.changes`.
 
 Read `program.py` for the driver's side, and `worker.py` and then `copies.py` for the node's side.
-`folders.py`, `outer_files.py` and `privacy.py` decide which files are sent.
+`folders.py`, `outer_files.py` and `privacy.py` decide which files are sent. `unsent.py` warns of the others.
 
 On Ray and Dask, the file server is in the driver, and each program has its own copies: see
 `_engines/driver_service.py` and `_engines/programs.py`.

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import stat
 from collections.abc import Iterator
 
-from rustray._base.runtime_env.listing import is_never_synced
+from rustray._base.runtime_env.listing import is_hidden, is_never_synced
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import files
 from rustray._runtime.project.files import Stamp, is_inside, parent_of
 
 Stamps = dict[str, Stamp | None]
 """The present stamp of each path, or None if the path is missing."""
+_DISPOSABLE = re.compile(r"cache|^\.(rustray-|nfs)|lock$")
+"""Nobody misses these hidden files: caches, the temporary files of RustRay and of NFS, and locks."""
 
 
 class PathTree:
@@ -65,6 +68,14 @@ class CopyScanner:
         self._has_seen_top = False
         self.pending: set[str] = set()
         """The files and folders that each scan covers, until the caller has handled them and empties this set."""
+        self._hidden: set[str] = set()
+        self._taken: set[str] = set()
+
+    def take_hidden(self) -> list[str]:
+        """Return the hidden paths that scans have found since the last call. They stay on this machine."""
+        paths = self._hidden - self._taken
+        self._taken |= paths
+        return sorted(path for path in paths if os.path.lexists(self._top + path))
 
     def scan(self, tree: PathTree) -> Stamps:
         """Return the stamps of all paths that may have changed. New paths that stay on their node are left out."""
@@ -121,6 +132,8 @@ class CopyScanner:
         """Yield `path` and everything below it. `name` leads to it from the open folder `parent`."""
         target = self._top + path
         if path not in tree and f"{path}/" not in tree and stays_on_node(target):
+            if not (_DISPOSABLE.search(os.path.basename(path)) or is_never_synced(target, is_folder=True)):
+                self._hidden.add(path)
             return
         with contextlib.suppress(OSError):  # a broken link, or a task has removed it
             status = os.lstat(name, dir_fd=parent)
@@ -140,4 +153,4 @@ class CopyScanner:
 
 def stays_on_node(path: str) -> bool:
     """Return whether a file or folder that a task has created is never sent."""
-    return os.path.basename(path).startswith(".") or is_never_synced(path, os.path.isdir(path))
+    return is_hidden(os.path.basename(path)) or is_never_synced(path, os.path.isdir(path))

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import PurePath
 from typing import NamedTuple
 
-from rustray._base.runtime_env.listing import IGNORE_FILE, is_forbidden_link, is_never_synced
+from rustray._base.runtime_env.listing import IGNORE_FILE, is_forbidden_link, is_hidden, is_never_synced
 from rustray._runtime.project.files import contains_home, is_inside
 from rustray._runtime.project.folders import Root, including_line, privacy_of
 from rustray._runtime.project.outer_files import outer_privacy
@@ -64,7 +64,7 @@ def _links_of(path: str, working: list[Root], repositories: Repositories) -> Ite
 
 def _is_visible_in(path: str, folder: str) -> bool:
     """This also refuses "..", which looks like a hidden name."""
-    return is_inside(path, folder) and "/." not in path.removeprefix(folder.rstrip("/"))
+    return is_inside(path, folder) and not any(map(is_hidden, path.removeprefix(folder).split("/")))
 
 
 def _data_link(path: str, top: str) -> str:

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from rustray._base.system.files import is_open_for_writing
+from rustray._base.system.processes import this_machine
 from rustray._storage.durable import store_folder
 
 BATCH_BYTES = 32 << 20
@@ -31,6 +32,7 @@ class File(NamedTuple):
     `is_written`: the file server received it from a task. `copy`: the id of the copy in which a task wrote it.
     `stays_at`: the path on its node, if a task has written it, and it is too large to be synced.
     `is_private`: only its owner has access. `same` does not compare this, because each machine has its own umask.
+    `run`: the `FileScope.run` of the task that wrote it.
     """
 
     digest: str
@@ -41,6 +43,7 @@ class File(NamedTuple):
     copy: str = ""
     stays_at: str = ""
     is_private: bool = False
+    run: str = ""
 
     @property
     def allowed_mode(self) -> int:
@@ -53,7 +56,8 @@ class Written(NamedTuple):
     """A change by a task on `host`. None means no file. `before` contains the versions that it may replace.
 
     A task has not seen the content of an ignored file. `supersedes_ns` is the driver's time until which such content
-    is simply an earlier result. It is 0 if the task has appended to the file.
+    is simply an earlier result. It is 0 if the task has appended to the file. `is_through_link` means that the task has
+    opened the broken link of an unsent file, instead of removing or replacing it.
     """
 
     path: str
@@ -61,6 +65,7 @@ class Written(NamedTuple):
     before: tuple[File | None, ...]
     host: str
     supersedes_ns: int = 0
+    is_through_link: bool = False
 
 
 def same(file: File | None, other: File | None) -> bool:
@@ -123,6 +128,13 @@ def read(path: str) -> tuple[File, bytes]:
     return file, content
 
 
+def is_database(path: str) -> bool:
+    """Return whether a file belongs to SQLite or DuckDB. They create a missing file even for a query."""
+    with open(path, "rb") as source:
+        header = source.read(16)
+    return header == b"SQLite format 3\0" or header[8:12] == b"DUCK"
+
+
 def write(path: str, file: File, content: bytes) -> None:
     """Create or replace a file. Readers never see a part of it."""
     folder = os.path.dirname(path)
@@ -178,6 +190,10 @@ def parent_of(path: str) -> str:
 
 def is_inside(path: str, folder: str) -> bool:
     return f"{path}/".startswith(os.path.join(folder, ""))
+
+
+def project_name(folder: str) -> str:
+    return hashlib.sha256(repr((this_machine().host, os.getuid(), folder)).encode()).hexdigest()[:16]
 
 
 def projects_folder() -> str:

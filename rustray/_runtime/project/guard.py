@@ -6,8 +6,10 @@
    list a missing folder, or read a file that differs. Files that exist only on this machine are allowed.
 3. On Ray and Dask, most untracked files stay at home. So a task cannot read such a file, and the user's code cannot
    test it. Libraries can, because many test a file before they replace it.
+4. A task cannot open an SQLite database that was not sent, because SQLite would create an empty one.
 
-The errors are not OSErrors, because `glob` and `os.walk` would hide them. Compiled libraries cause no audit events.
+The errors are not OSErrors, because `glob` and `os.walk` would hide them. `except Exception` still does, so a map
+counts the elements that have caught one. Compiled libraries cause no audit events: see `unsent.py`.
 """
 
 from __future__ import annotations
@@ -18,17 +20,19 @@ import socket
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Mapping
-from fnmatch import fnmatch
 from types import FrameType
 from typing import Any
+from urllib.parse import unquote, urlsplit
 
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.errors.task_error import is_own_file
+from rustray._base.runtime_env.listing import is_hidden
 from rustray._pickling.serialization.modules import is_installed
+from rustray._runtime.client.session import current
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.files import is_inside
-from rustray._runtime.project.folders import NO_ROOM, OUTSIDE, PRIVATE, SECRET
+from rustray._runtime.project.folders import NO_ROOM, OUTSIDE, SECRET
 
 _LISTINGS = ("os.listdir", "os.scandir")
 _GLOBS = ("pathlib.Path.glob", "pathlib.Path.rglob")
@@ -78,6 +82,14 @@ def _keeps_content(flags: int) -> bool:
     return bool(flags & (os.O_WRONLY | os.O_RDWR)) and not flags & os.O_TRUNC
 
 
+def _counted_error(text: str) -> RuntimeEnvSetupError:
+    """Return an error, and report it to the running map."""
+    task = current().hooks.running()
+    if task is not None and task.on_file_error is not None:
+        task.on_file_error(text)
+    return RuntimeEnvSetupError(text)
+
+
 class Guard:
     """Checks each file access of a task that works in a copy of the driver's folder.
 
@@ -115,14 +127,17 @@ class Guard:
             if is_known and self._folder_of(given):
                 raise self._refusal(given, "does not exist")
         elif note := self._note_of_missing(given):
-            raise RuntimeEnvSetupError(
-                f"A task on {self._host} cannot use {given.removeprefix(top)}. It {note}."
-            )
+            raise self._unsent_error(given, note)
+
+    def _unsent_error(self, path: str, note: str) -> RuntimeEnvSetupError:
+        return _counted_error(
+            f"A worker on {self._host} cannot use {path.removeprefix(self._copy.top)}. It {note}."
+        )
 
     def _note_of_missing(self, missing: str) -> str:
         """Return why the driver may have this file of the copy. Return "" for hidden files and credentials."""
         path = missing.removeprefix(self._copy.top)
-        if any(fnmatch(os.path.basename(path), pattern) for pattern in PRIVATE):
+        if is_hidden(os.path.basename(path)) or path.endswith(".ipynb"):
             return ""
         if file := self._copy.file(path):
             return "" if file.note.startswith(SECRET) else file.note
@@ -130,13 +145,28 @@ class Guard:
         return "" if note == OUTSIDE else note
 
     def on_event(self, event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
-        """Apply rules 1 and 2 to one of the `EVENTS`."""
+        """Apply rules 1, 2 and 4 to one of the `EVENTS`."""
         is_database = event == "sqlite3.connect"
-        if is_database or (event == "open" and _keeps_content(args[2])):
-            if isinstance(args[0], str | bytes | os.PathLike):
-                self._copy.note_append(os.fsdecode(args[0]))
+        if (is_database or event == "open") and isinstance(args[0], str | bytes | os.PathLike):
+            path = os.fsdecode(args[0])
+            if is_database:
+                path = unquote(urlsplit(path).path) if path.startswith("file:") else path
+                if error := self._error_of_link(path):
+                    raise error
+            elif _keeps_content(args[2]):
+                self._copy.note_append(path)
+            elif not args[2] & os.O_CREAT and is_users_frame(caller):
+                self._error_of_link(path)  # only to count it, because `open` raises FileNotFoundError itself
         if not is_database and is_users_frame(caller):
             self._check(event, args)
+
+    def _error_of_link(self, given: str) -> RuntimeEnvSetupError | None:
+        """Return the error for the broken link of an unsent file. A task may have removed the link, to begin anew."""
+        if not os.path.islink(given) or os.path.exists(given):
+            return None
+        path = os.path.abspath(given)
+        note = self._note_of_missing(path)
+        return self._unsent_error(path, note) if note else None
 
     def _check(self, event: str, args: tuple[Any, ...]) -> None:
         given = args[1] if event == "os.rename" else args[0]
@@ -163,8 +193,8 @@ class Guard:
             if note in (OUTSIDE, NO_ROOM) and _is_search(sys._getframe()):
                 return
             if note:
-                raise RuntimeEnvSetupError(
-                    f"A task on {self._host} cannot list {path.removeprefix(top)}. It {note}."
+                raise _counted_error(
+                    f"A worker on {self._host} cannot list {path.removeprefix(top)}. It {note}."
                 )
             self._show_unsent(path)
         elif self._folder_of(path) and not os.path.isdir(path) and os.path.isdir(top + path):
@@ -178,7 +208,7 @@ class Guard:
         for name in sorted(os.listdir(folder)):
             path = os.path.join(folder, name).removeprefix(self._copy.top)
             file = self._copy.file(path)
-            if file and not file.digest and not any(fnmatch(name, pattern) for pattern in PRIVATE):
+            if file and not file.digest and self._note_of_missing(os.path.join(folder, name)):
                 return self._show(
                     f"A task lists a folder that is incomplete on {self._host}: {path} {file.note}."
                 )
@@ -249,7 +279,7 @@ class Guard:
 
     def _refusal(self, path: str, problem: str) -> RuntimeEnvSetupError:
         relative = os.path.relpath(self._copy.top + path)
-        return RuntimeEnvSetupError(
+        return _counted_error(
             f"{path} on {self._host} {problem}. Tasks run in a copy there. Use the relative path {relative!r}, or call "
             "Path.cwd() in the task."
         )

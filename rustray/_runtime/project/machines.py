@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Mapping
 from functools import partial
+from typing import NamedTuple
 
 from rustray._base.errors import SessionError
 from rustray._base.model.ids import node_of
@@ -15,10 +16,22 @@ from rustray._base.system.processes import file_system_view
 from rustray._base.wire.messages.queries import ListMachines, NodeMachine
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
+from rustray._runtime.project.file_server import FileServerCalls
 
 COMPARE_EVERY_S = 2.0
 ANSWER_S = 30.0
 """A query without an answer is sent again after this time."""
+
+
+class ForeignCluster(NamedTuple):
+    """A cluster of Ray or Dask. Other people may use it, so it gets only tracked and included files.
+
+    Its workers get local modules with the code. `name` is for the user, and `project` is `ProjectState.project`.
+    """
+
+    name: str
+    project: str
+    server: FileServerCalls
 
 
 class VersionTables:

@@ -1,49 +1,85 @@
-"""Finds the inputs of a map that name files which were not sent, or that name them by the driver's absolute path.
+"""Finds the strings with which a run may name files: in its code, its variables and its inputs.
 
-`if path.exists()` would skip them silently, and `exists` causes no audit event. Only the driver knows that such a file
-exists, and only a worker knows whether it sees the file. So the driver names candidates, and the worker decides.
-The result is only a note, so the search has limits.
+`unsent.py` compares them with the files that stay at home. An absolute path into the project gets a note too.
+The results are only notes, so the search has limits.
 """
 
 from __future__ import annotations
 
+import dis
+import functools
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import PurePath
+from types import CodeType
 from typing import Any
 
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations import class_name, package_of
 from rustray._pickling.serialization.bindings import is_code
+from rustray._pickling.serialization.global_names import instructions_of, with_inner
 from rustray._pickling.serialization.modules import is_local
-from rustray._runtime.client.project import AbsolutePath, UnsentInput
-from rustray._runtime.project.files import File, contains_home, is_inside, parent_of
+from rustray._runtime.client.project import AbsolutePath
+from rustray._runtime.project.files import contains_home, is_inside
 from rustray._runtime.project.folders import OUTSIDE, Listing, data_roots
 
 MAX_PARTS = 20
 """So many parts of a tuple, a list or a dict are searched."""
-MAX_UNLISTED = 100
-"""So many paths outside the listing are looked up on the disk."""
 MAX_LENGTH = 1024
 _NAMESPACES = ("types.SimpleNamespace", "argparse.Namespace")
+_TAKES_KEY = ("BINARY_SUBSCR", "STORE_SUBSCR", "COMPARE_OP", "CONTAINS_OP", "BUILD_CONST_KEY_MAP")
 
 
-def possible_paths(values: Iterable[Any], depth: int = 2, *, with_fields: bool = False) -> Iterator[str]:
-    """Yield the paths among inputs, such as those of `enumerate(zip(...))`. A plain word is usually not a path."""
+def possible_paths(values: Iterable[Any], depth: int = 2) -> Iterator[str]:
+    """Yield the strings and paths among values, such as those of `enumerate(zip(...))`, and the literals of code."""
     for value in values:
         # A proxy, or a subclass of a container, may load data in its own methods.
         kind = type(value)
         if issubclass(kind, PurePath):
             yield str(value)
         elif issubclass(kind, str):
-            if len(value) <= MAX_LENGTH and ("/" in value or "." in value):
+            if len(value) <= MAX_LENGTH:
                 yield str(value)
+        elif kind is CodeType:
+            yield from possible_paths(_literals(value))
         elif depth and kind not in ATOMS:
-            parts = _items_of(value)
-            if with_fields and not parts:
-                parts = _fields_of(value)
-            yield from possible_paths(parts, depth - 1, with_fields=with_fields)
+            yield from possible_paths(_items_of(value) or _fields_of(value), depth - 1)
+
+
+@functools.lru_cache(1024)
+def _literals(code: CodeType) -> list[object]:
+    """Return the constants of code, without its keys. Many projects have both `row["data"]` and a folder `data`."""
+    literals = []
+    for part in with_inner(code):
+        steps = instructions_of(part)
+        for position, step in enumerate(steps):
+            if (
+                step.opname == "LOAD_CONST"
+                and type(step.argval) in (str, tuple)
+                and not _is_key(steps, position)
+            ):
+                literals.append(step.argval)
+    return literals
+
+
+def _is_key(steps: list[dis.Instruction], position: int) -> bool:
+    """Return whether a constant is a key, a column, the name of an argument, or a side of a comparison."""
+    if steps[position - 1].argval in ("get", "groupby"):
+        return True
+    # The step that uses the constant is the first one that leaves no other value above it on the stack.
+    # A list or a tuple with the constant then takes its place. Since Python 3.14, a subscript is the operator "[]".
+    above = 0
+    for step in islice(steps, position + 1, None):
+        effect = dis.stack_effect(step.opcode, step.arg, jump=False)
+        if above + effect <= 0 and step.opname not in ("BUILD_LIST", "BUILD_TUPLE", "LIST_EXTEND"):
+            if step.opname == "BUILD_MAP":
+                return above % 2 == 1
+            return (
+                step.opname in _TAKES_KEY or step.argrepr == "[]" or (step.opname == "CALL_KW" and not above)
+            )
+        above = max(0, above + effect)
+    return False
 
 
 def _items_of(value: Any) -> list[object]:
@@ -71,29 +107,9 @@ def _fields_of(value: Any) -> list[object]:
         return []
 
 
-def first_unsent(
-    names: Iterable[str], folder: str, listing: Listing, on_server: Mapping[str, File]
-) -> UnsentInput | None:
-    """`names` start at the working directory `folder`. `on_server` includes the ignored files that tasks wrote."""
-    unlisted = 0
-    for name in names:
-        path = os.path.normpath(os.path.join(folder, name))
-        if (file := on_server.get(path)) and file.is_written:
-            continue
-        if path in listing:
-            _stamp, note = listing[path]
-        else:
-            unlisted += 1
-            note = _note_of_unlisted(path, listing) if unlisted <= MAX_UNLISTED else ""
-        if note:
-            return UnsentInput(folder, name, note, id=os.urandom(8).hex())
-    return None
-
-
 def paths_into_project(values: Iterable[object], folder: str) -> list[str]:
     """Return the absolute paths into the project of a working directory. Each machine has its own home folder."""
-    names = possible_paths(values, with_fields=True)
-    paths = [os.path.normpath(name) for name in names if os.path.isabs(name)]
+    paths = [os.path.normpath(name) for name in possible_paths(values) if os.path.isabs(name)]
     if not paths or contains_home(folder):
         return []
     (root,) = data_roots(folder)
@@ -107,14 +123,3 @@ def first_synced(paths: Iterable[str], folder: str, listing: Listing) -> Absolut
         if not note:
             return AbsolutePath(path, os.path.relpath(path, folder))
     return None
-
-
-def _note_of_unlisted(path: str, listing: Listing) -> str:
-    if not os.path.isfile(path):
-        return ""
-    while path != "/":
-        path = parent_of(path)
-        if path in listing:
-            _stamp, note = listing[path]
-            return note or "is hidden or private, so it was not sent. Move it to another name or folder"
-    return OUTSIDE

@@ -23,6 +23,7 @@ from rustray._base.runtime_env.listing import (
     IGNORE_FILE,
     Rules,
     ignores,
+    is_hidden,
     read_rules,
     usable_entries,
 )
@@ -191,7 +192,7 @@ class OuterFiles:
         folder.rules = place.rules + read_rules(place.path, ".gitignore")
         for path, name in usable_entries(entries):
             reason = self._reason_to_ignore(path, folder.rules)
-            if reason is not None and name.startswith("."):
+            if reason is not None and is_hidden(name):
                 continue
             if path.endswith("/"):
                 folder.subfolders.append((path, reason is not None, self._git.count(path)))

@@ -14,7 +14,7 @@ from enum import Enum
 from fnmatch import fnmatch
 from typing import NamedTuple
 
-from rustray._base.runtime_env.listing import ignores, included_names, names_behind, own_rules
+from rustray._base.runtime_env.listing import ignores, included_names, is_hidden, names_behind, own_rules
 from rustray._runtime.project.files import is_inside, parent_of
 from rustray._runtime.project.repositories import Repositories
 
@@ -108,7 +108,7 @@ class Privacy:
             return None
         if repositories.excludes(target, self._real_project):
             return Objection.EXCLUDED
-        if os.path.basename(target).startswith(".") and not self._allows_credentials:
+        if is_hidden(os.path.basename(target)) and not self._allows_credentials:
             return Objection.HIDDEN_TARGET
         if self._link_area is not None and is_inside(target, self._link_area):
             return None
@@ -134,16 +134,16 @@ class Privacy:
 
 
 @functools.lru_cache(1 << 16)
-def _is_credential(name: str) -> bool:
+def is_credential(name: str) -> bool:
     return _CREDENTIALS.fullmatch(_COPY.sub("", name)) is not None
 
 
 def _is_secret(names: list[str], included: list[str]) -> bool:
     """Return whether one of the names in a file's path looks like a credential, and the user has not included it."""
-    if names[-1] in included or not any(map(_is_credential, names)):
+    if names[-1] in included or not any(map(is_credential, names)):
         return False
     # "!*.pem" is about credentials, but "!*.json" is not.
     return any(
-        not any(fnmatch(name, pattern) for pattern in filter(_is_credential, included))
-        for name in filter(_is_credential, names)
+        not any(fnmatch(name, pattern) for pattern in filter(is_credential, included))
+        for name in filter(is_credential, names)
     )

@@ -99,7 +99,7 @@ def test_the_project_is_the_git_repository(
     assert rustray.map(lambda path: path.exists(), iter(paths)) == [True, False] * 3
     printed = capsys.readouterr().err
     assert printed.index(f"Syncing the project {project}.") < printed.index("Sending")
-    assert printed.count("The inputs name files") == 1
+    assert printed.count("Your code or its inputs name") == 1
     for text in "23":
         Path("../data/x.csv").write_text(text)
         run("[Path('../figures/a').write_text(path.read_text()) for path in Path('../data').glob('x*')]")
@@ -111,7 +111,7 @@ def test_the_project_is_the_git_repository(
         run("open('../data/raw.csv')")
     Path("../.rustrayignore").write_text("!/data/raw.csv")
     assert all(rustray.map(lambda path: path.exists(), paths))
-    assert "The inputs name files" not in capsys.readouterr().err
+    assert "Your code or its inputs name" not in capsys.readouterr().err
     Path("../.rustrayignore").unlink()
     assert not run("os.path.exists('../data/raw.csv')")
     os.chdir("../data")
@@ -153,7 +153,7 @@ def test_only_earlier_results_leave_the_project(
     cluster: Cluster, project: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path(".gitignore").write_text("data/")
-    for name in ("written", "renamed", "continued", "appended", "edited", "database"):
+    for name in ("written", "renamed", "continued", "appended", "edited"):
         Path("data", name).write_text("old")
     rustray.init(cluster.address)
     gate = Gate(tmp_path / "gate")
@@ -166,8 +166,6 @@ def test_only_earlier_results_leave_the_project(
         for name in ("continued", "appended"):
             with open(f"data/{name}", "a") as file:
                 file.write("new")
-        with contextlib.closing(sqlite3.connect("data/database")) as database:
-            database.executescript("create table results(x)")
 
     ref = rustray.remote(write).options(resources={"a": 1}).remote()
     gate.wait_for_waiters()
@@ -179,7 +177,91 @@ def test_only_earlier_results_leave_the_project(
         ["written", "renamed", "continued"], "old"
     )
     beside = {path.name.partition(".")[0]: path.read_text() for path in project.glob("data/*.from-*")}
-    assert beside == {"appended": "old", "database": "old", "edited": "mine"}
+    assert beside == {"appended": "old", "edited": "mine"}
+
+
+def test_an_unsent_database_keeps_its_rows(cluster: Cluster, project: Path) -> None:
+    Path(".gitignore").write_text("*.db")
+    for name in "lab.db", "rebuilt.db":
+        with contextlib.closing(sqlite3.connect(name)) as database:
+            database.executescript("create table readings(x); insert into readings values (1)")
+    before = Path("lab.db").read_bytes()
+    rustray.init(cluster.address)
+    for arguments in "'lab.db'", "'file:lab.db?mode=rwc', uri=True":
+        with pytest.raises(RuntimeEnvSetupError, match=r"lab\.db\. It is ignored.*rustrayignore"):
+            run(f"__import__('sqlite3').connect({arguments})")
+    create = "__import__('sqlite3').connect('{}').executescript('create table other(x)').connection.close()"
+    run(f"__import__('subprocess').check_call({[sys.executable, '-c', create.format('lab.db')]})")
+    assert Path("lab.db").read_bytes() == before and len(list(project.glob("lab.from-*.db"))) == 1
+    run(f"os.remove('rebuilt.db'), {create.format('rebuilt.db')}")
+    assert b"other" in Path("rebuilt.db").read_bytes()
+
+
+def test_data_that_looks_empty_gets_a_note_before_the_work(
+    cluster: Cluster, project: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path(".gitignore").write_text("data/")
+    outside = project.with_name("elsewhere")
+    outside.mkdir()
+    rustray.init(cluster.address)
+    gate = Gate(tmp_path / "gate")
+
+    def count(_input: int) -> int:
+        gate.wait()
+        return len(subprocess.getoutput("cat data/* 2>&-")) + outside.exists() + (not tmp_path.exists())
+
+    results = rustray.map(count, range(4), block=False)
+    printed: list[str] = []
+    eventually(lambda: printed.append(capsys.readouterr().err) or "may look empty" in "".join(printed))
+    gate.open()
+    assert list(results) == rustray.map(count, range(4)) == [0] * 4
+    text = "".join(printed) + capsys.readouterr().err
+    assert text.count(f"add the line '!/data/' to {project}/.rustrayignore") == 1
+    assert text.count("is outside your project") == text.count(f"{outside} is outside") == 1
+
+
+def test_caught_errors_are_counted_and_not_cached(cluster: Cluster, project: Path) -> None:
+    Path(".gitignore").write_text("*.csv")
+    rustray.init(cluster.address)
+
+    def read(number: int) -> str:
+        try:
+            return next(Path().glob("*/*")).read_text() if number else "first"
+        except Exception:
+            if number == 1:
+                raise
+            return ""
+
+    for _attempt in range(2):
+        results = rustray.map(read, range(5), cache=True, errors="keep")
+        (note,) = (note for note in results._state.notes if "caught" in note)
+        assert note.startswith("3 elements caught") and "data/x.csv" in note
+
+
+def test_one_note_names_the_hidden_files_that_stay(
+    cluster: Cluster, project: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rustray.init(cluster.address)
+    run("os.mkdir('.cache'), [Path('data', name).touch() for name in ('.zarray', '.lock')]")
+    assert Path("data/.zarray").exists() and run("os.path.exists('data/.zarray')", "b")
+    assert "Hidden" not in capsys.readouterr().err
+    rustray.map(lambda number: Path(f".state{number}").touch(), range(6))
+    (note,) = re.findall("Hidden files.*", capsys.readouterr().err)
+    assert f"{project}/.state" in note and ".cache" not in note
+
+
+def test_a_folder_with_too_many_written_files_is_complete(
+    cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(folders, "MAX_ENTRIES", 500)
+    rustray.init(cluster.address)
+    run("os.mkdir('frames'), [Path('frames', str(number)).touch() for number in range(501)]")
+    Path("data/x.csv").write_text("2")
+    assert rustray.map(lambda _input: len(os.listdir("frames")), range(2)) == [501] * 2
+    assert "frames/" not in capsys.readouterr().err
+    Path("frames/7").write_text("edited")
+    with pytest.raises(RuntimeEnvSetupError, match="the limit is"):
+        run("os.listdir('frames')")
 
 
 def test_files_follow_and_come_back(
@@ -451,7 +533,7 @@ def test_a_shared_folder_is_used_itself(
     assert run("os.getcwd()") == str(tmp_path)
     Path("token.txt").touch()
     assert rustray.map(os.path.exists, ["token.txt"]) == [True]
-    assert "The inputs name files" not in capsys.readouterr().err
+    assert "Your code or its inputs name" not in capsys.readouterr().err
     assert set(current().requests.query(ListActorNames(FILE_SERVER_PREFIX))) <= set(file_servers)
 
 

@@ -105,6 +105,7 @@ def test_only_tracked_and_included_files_are_sent(worker: Worker, capsys: pytest
     assert "add the line '!/raw/untracked.csv'" in files["raw/untracked.csv"].note
     (line,) = capsys.readouterr().err.splitlines()
     assert "Sending 2 files" in line and "to the Test cluster test://" in line
+    assert "Not sent: data in raw/ (17 B). " in line
 
 
 def test_only_the_listed_files_are_served(worker: Worker, project: Path) -> None:

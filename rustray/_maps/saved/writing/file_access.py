@@ -9,6 +9,7 @@ import functools
 from typing import Any
 
 from rustray._base.model.options import TaskOptions
+from rustray._base.wire.messages.tasks import FileScope
 from rustray._pickling.serialization import serialize_code
 from rustray._runtime.api import core
 from rustray._runtime.client.objects import ObjectRef, dismiss_error
@@ -35,7 +36,7 @@ class LocalAccess:
     def __init__(self, folder: str = "") -> None:
         self._paths = Paths(folder)
 
-    def start(self, look: Look) -> object:
+    def start(self, look: Look, *, is_final: bool = False) -> object:
         return look(self._paths)
 
     def is_ready(self, _started: object) -> bool:
@@ -56,6 +57,7 @@ class RemoteAccess:
         changes: Changes,
         *,
         is_copy: bool,
+        scope: FileScope | None,
     ) -> None:
         # The task asks for no CPU, because the elements of the map may occupy all of them.
         own_options = TaskOptions(
@@ -73,12 +75,27 @@ class RemoteAccess:
             environment=environment,
             changes=changes,
         )
-        self._template = TaskTemplate(retries=own_options.max_retries)
+        self._retries = own_options.max_retries
+        self._scope = scope
         self._is_copy = is_copy
 
-    def start(self, look: Look) -> object:
+    def start(self, look: Look, *, is_final: bool = False) -> object:
+        """`is_final` means that no later scan repeats this one."""
+        template = TaskTemplate(retries=self._retries, scope=self._scope_of(look, is_final=is_final))
         target = self._class_of(serialize_code(_look, "the check of files"))
-        return dismiss_error(self._session.tasks.submit(target, self._template, (look, self._is_copy), {}))
+        return dismiss_error(self._session.tasks.submit(target, template, (look, self._is_copy), {}))
+
+    def _scope_of(self, look: Look, *, is_final: bool) -> FileScope | None:
+        """Any worker may run a scan. If each scan needed all written files, each worker would soon have them.
+
+        A search for the paths in `groups` of strings needs only the files and folders that these strings name.
+        """
+        groups = getattr(look, "keywords", {}).get("groups", ())
+        if self._scope is None or (is_final and not groups):
+            return None
+        strings = (string for group in groups for string in group if isinstance(string, str))
+        names = {name for string in strings for name in string.split("/")}
+        return FileScope(self._scope.run, tuple(names))
 
     def is_ready(self, started: ObjectRef) -> bool:
         ready, _waiting = core.wait([started], timeout=0)
@@ -99,6 +116,7 @@ def file_access(
     folder: str = "",
     *,
     is_copy: bool,
+    scope: FileScope | None = None,
 ) -> FileAccess:
     """Return the way to scan files for a map whose tasks have these options, environment and process context.
 
@@ -107,7 +125,7 @@ def file_access(
     """
     if session.backend.is_native and not is_copy:
         return LocalAccess(folder)
-    return RemoteAccess(session, options, environment, changes, is_copy=is_copy)
+    return RemoteAccess(session, options, environment, changes, is_copy=is_copy, scope=scope)
 
 
 def _look(look: Look, is_copy: bool) -> object:

@@ -79,7 +79,7 @@ class Stamper:
                 else:
                     self._paused = steps, started
                     return
-                self._paused = steps, self._access.start(look)
+                self._paused = steps, self._access.start(look, is_final=waits)
             except StopIteration:
                 return
             except RustRayError:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from rustray._base.system.watch import FolderWatch
+from rustray._base.wire.messages.tasks import FileScope
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.file_server import ProjectFileServer, Version
@@ -53,7 +54,7 @@ class Node:
     def call(self, method: Callable[..., Any], *arguments: object) -> Any:
         return method(self.server, *arguments)
 
-    def worker(self, has_inotify: bool = True) -> ProjectCopy:
+    def worker(self, has_inotify: bool = True, scope: FileScope | None = None) -> ProjectCopy:
         """Return a new worker that has run an empty task."""
         watch = FolderWatch()
         if has_inotify:
@@ -61,7 +62,7 @@ class Node:
         else:
             watch.close()
         copy = ProjectCopy(self.name, self, watch, self.shown.append)
-        copy.update()
+        copy.update(scope)
         copy.send()
         return copy
 

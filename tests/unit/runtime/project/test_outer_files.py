@@ -16,12 +16,9 @@ import pytest
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import folders, git_index, outer_files
 from rustray._runtime.project.destinations import link_advice, may_write
-from rustray._runtime.project.files import File
 from rustray._runtime.project.named_inputs import (
     first_synced,
-    first_unsent,
     paths_into_project,
-    possible_paths,
 )
 from rustray._runtime.project.outer_files import ProjectScanner
 
@@ -167,27 +164,16 @@ def test_a_later_scan_sees_each_change_but_repeats_no_work(
     assert project.sent() == {"data/a", "data/c"}
 
 
-def test_which_inputs_name_unsent_files(project: Project, tmp_path: Path) -> None:
-    project.track("data/sent.csv")
-    project.create("data/raw.csv", "data/result.csv", "../elsewhere.csv", "notebooks/token")
-    listing = project.scan()
-    on_server = {f"{project.top}/data/result.csv": File("digest", is_written=True)}
-
-    def note(*inputs: object) -> str:
-        unsent = first_unsent(possible_paths(inputs), str(project.working), listing, on_server)
-        return unsent.note if unsent else ""
-
-    assert not note(
-        "../data/sent.csv", "../data/result.csv", "../figures/new.png", "/scratch/a.csv", "../data"
-    )
-    assert not note(1.5, "token", ".", "/", "A sentence.", "https://example.org/a", "a.\0", "a." * 300)
-    for value in (
-        "../data/raw.csv",
-        (0, (Path("../data/raw.csv"), 1)),
-        {"path": project.top / "data/raw.csv"},
-    ):
-        assert "'!/data/raw.csv'" in note("../data/sent.csv", value)
-    assert note(tmp_path / "elsewhere.csv") == folders.OUTSIDE
+def test_the_metadata_of_zarr_follows_its_chunks(project: Project) -> None:
+    stores = "notebooks/a.zarr", "b.zarr", "notebooks/ignored.zarr", "untracked.zarr", "notebooks/.c.zarr"
+    project.create(*(f"{store}/{name}" for store in stores for name in ("0", ".zarray", ".zother")))
+    project.create(".gitignore", text="ignored.zarr")
+    project.git("init")
+    project.git("add", "b.zarr")
+    assert project.sent() == {f"{store}/{name}" for store in stores[:2] for name in ("0", ".zarray")}
+    roots = folders.data_roots(str(project.working))
+    for name, is_allowed in (".zattrs", True), (".zother", False), (".git/.zattrs", False):
+        assert may_write(f"{project.working}/{name}", roots, project.scanner.repositories) is is_allowed
 
 
 @pytest.mark.parametrize("place", ["notebooks", "docs", "src/lib"])
