@@ -102,8 +102,6 @@ def _results(view: RunView, x: str, y: str, known_drawing: str) -> dict[str, obj
         return None
     drawing = json.dumps(data.drawing)
     return data._asdict() | {
-        "x": data.drawing.x.name,
-        "y": data.drawing.ys[0].name,
         "drawing": drawing,
         "figures": None if drawing == known_drawing else run_plots.item(data.drawing),
     }

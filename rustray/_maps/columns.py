@@ -57,7 +57,11 @@ def input_columns(given: object, names: Sequence[str]) -> dict[object, object]:
 
 def may_repeat(column: object, variable: object) -> bool:
     """Return whether a table drops this column if it equals this part of the input, as the key of `out[x] = y` does."""
-    return column == variable or (isinstance(column, str) and _KEY.search(column) is not None)
+    return column == variable or is_key(column)
+
+
+def is_key(column: object) -> bool:
+    return isinstance(column, str) and _KEY.search(column) is not None
 
 
 def key_name(collection: str) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import statistics
 
 from rustray._base.advice import is_hidden
-from rustray._base.errors.error_packing import read_summary
 from rustray._base.text import counted, duration, rate_text, short_duration, state_and_time, time_left
 from rustray._integrations.ipykernel import is_interactive
 from rustray._maps.failures import MAX_NAMED, CardLine
@@ -105,17 +104,6 @@ def rows(state: MapState) -> list[CardLine]:
     else:
         return lines
     return lines + [_running_row(state, element, text) for element in running[:MAX_NAMED]]
-
-
-def is_raised_below(state: MapState, row: CardLine) -> bool:
-    """Return whether the cell of the card ends with the traceback of this row's only error, which names its input."""
-    raises = state.layout.is_cell and state.has_ended and state.has_failed and not state.keeps_stored
-    if not raises or state.problem is not None or state.report.status is not Status.DONE:
-        return False
-    first = min(state.errors, default=None)
-    if first is None or row.is_pattern or list(row.failed) != [first]:
-        return False
-    return bool(read_summary(state.errors[first]).function_name)
 
 
 def _running_row(state: MapState, running: RunningElement, template: str) -> CardLine:

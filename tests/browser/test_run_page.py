@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import io
 import re
 
 import nbformat
 import pytest
 from nbformat.v4 import new_code_cell, new_notebook, new_output
+from PIL import Image, ImageColor
 from playwright.sync_api import Page, expect
 
 from rustray import clusters
-from rustray._maps.preview.axes import number_axis
-from rustray._maps.preview.plot import Plot
+from rustray._base.model.previews import Sample
+from rustray._base.text.colours import SCALE
+from rustray._maps.preview.charts import Chart
+from rustray._maps.preview.columns import Column
+from rustray._maps.preview.plot import svg_of
 from tests.support import eventually
 
 from .lab import Lab
@@ -39,7 +44,19 @@ rows = []
 for x, label in enumerate(["{TAG}"] * 7):
     rows.append({{"{TAG}": energy(x), "twice": 2 * x}})
 print("collected", len(rows))"""
-POINTS = "() => Bokeh.documents.at(-1)?.get_model_by_name('points').data.y0.toSorted((a, b) => a - b).join()"
+GRID = """\
+%%remote --map --name grid --resume --retries 0
+grid = {}
+for i, force in enumerate([10, 20, 30, 40]):
+    for j, mass in enumerate([1, 2, 3]):
+        while i == 3 and not os.path.exists("seen"):
+            time.sleep(0.05)
+        grid[i, j] = abs(force + mass)"""
+CELLS = """() => {
+  const data = Bokeh.documents.at(-1)?.get_model_by_name('points1').data;
+  return data ? data.x.map((x, at) => [x, data.y[at], data.colour[at]]) : [];
+}"""
+POINTS = "() => Bokeh.documents.at(-1)?.get_model_by_name('points').data.y.toSorted((a, b) => a - b).join()"
 LABELS = "() => Bokeh.documents.at(-1).get_model_by_name('bars').data.label.join()"
 
 
@@ -88,9 +105,34 @@ def test_a_loop_shows_its_results_and_skips_its_stragglers(lab: Lab, page: Page)
     page.evaluate("() => jupyterapp.serviceManager.sessions.shutdownAll()")
 
 
+def test_a_grid_has_a_heat_map_after_its_success(lab: Lab, page: Page) -> None:
+    clusters.start("sweep", num_cpus=2)
+    write_notebook(lab.notebooks / "grid.ipynb", SETUP, GRID)
+    page.goto(lab.page("grid", "grid.ipynb"))
+    kernel_is_ready(page)
+    run_cell(cell_with(page, "init --name"))
+    run_cell(loop := cell_with(page, "--name grid"))
+    expect(loop.get_by_role("img", name="grid against force")).to_be_visible()
+    (lab.notebooks / "seen").touch()
+    expect(loop).to_contain_text("4 of 4 done")
+    loop.get_by_role("link", name="Open its page").click()
+
+    tab = page.frame_locator(".rr-RunTab iframe")
+    expect(tab.locator("#body")).to_contain_text("to_pandas()")
+    expect(tab.locator("#notes")).to_contain_text(re.compile(r"grid: 11\s●+\s43\."))
+    frame = page.locator(".rr-RunTab iframe").element_handle().content_frame()
+    eventually(lambda: len(frame.evaluate(CELLS)) == 12)
+    cells = {(x, y): colour for x, y, colour in frame.evaluate(CELLS)}
+    assert (cells[0, 0], cells[3, 2]) == (SCALE[0], SCALE[-1])
+    picture = Image.open(io.BytesIO(tab.locator("#plots").screenshot())).convert("RGB")
+    areas = {colour: count for count, colour in picture.getcolors(1 << 24)}
+    assert all(areas[ImageColor.getrgb(colour)] > 1000 for colour in cells.values())  # far more than a dot
+    page.evaluate("() => jupyterapp.serviceManager.sessions.shutdownAll()")
+
+
 def test_an_untrusted_notebook_shows_no_remains_of_a_plot(lab: Lab, page: Page) -> None:
-    axis = number_axis([0, 1])
-    plot = Plot("energy", "x", axis, axis, series=[]).svg()
+    x = Column.of("x", [0])
+    plot = svg_of(Chart("energy", x, x, [Sample(0, {}, {}, 1.0)], ["red"]))
     card = new_output("display_data", {"text/html": f"<b>saved</b>{plot}"})
     nbformat.write(new_notebook(cells=[new_code_cell(outputs=[card])]), lab.notebooks / "untrusted.ipynb")
     page.goto(lab.page("untrusted", "untrusted.ipynb"))

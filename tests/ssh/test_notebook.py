@@ -481,4 +481,4 @@ def test_the_page_of_a_run_has_its_results_and_skips_on_the_server(notebook: Lap
     assert "skipped after" in notebook.ok("view().run.error")
     rows = "rustray.runs('paged')[0].results[:2]"
     eventually(lambda: notebook.run(rows).value == "[{'ys': 10}, {'ys': 11}]")
-    assert notebook.ok("set(page_data(view()).sources['points']['y0']) == {10, 11, None}") == "True"
+    assert notebook.ok("set(page_data(view()).sources['points']['y']) == {10, 11, None}") == "True"

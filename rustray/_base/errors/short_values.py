@@ -66,12 +66,13 @@ def named(pairs: Iterable[tuple[str, object]], depth: int = 2) -> list[str]:
     return texts
 
 
-def is_secret(name: object) -> bool:
-    return type(name) is str and _SECRET.search(name[-30:]) is not None
+def is_secret(name: object, value: object) -> bool:
+    """A float is no secret, even under the name `loss_per_token`."""
+    return not isinstance(value, float) and type(name) is str and _SECRET.search(name[-30:]) is not None
 
 
 def _unless_secret(name: object, value: object, depth: int) -> str:
-    return "<hidden>" if is_secret(name) else short(value, depth)
+    return "<hidden>" if is_secret(name, value) else short(value, depth)
 
 
 def _text(value: Any, depth: int) -> str:

@@ -41,6 +41,20 @@ LEVELS = ("#eab93a", "#62b77c", "#3390a0", "#5a5597")
 FUNCTIONS = (BLUE, ORANGE, GREEN, PURPLE, SKY, OLIVE, "#6c6fb5")
 """The colours of functions and nodes. They do not include the colours of failed and cancelled tasks."""
 
+SCALE = (
+    "#6a4fb3",
+    "#5465c0",
+    "#3a7cc0",
+    "#2892b0",
+    "#1fa596",
+    "#3bb475",
+    "#6fbd52",
+    "#a6bf36",
+    "#d4b722",
+    "#f0a81c",
+)
+"""From low to high numbers. It gets lighter, and both ends are visible on light and on dark pages."""
+
 TRACK = "#8f959b4d"
 """The colour of the empty part of a bar."""
 DASHED = f"repeating-linear-gradient(90deg, {GREY} 0 4px, transparent 4px 7px) center / 100% 2px no-repeat"
@@ -53,3 +67,8 @@ class Colours(dict[str, str]):
     def __missing__(self, name: str) -> str:
         colour = self[name] = FUNCTIONS[len(self) % len(FUNCTIONS)]
         return colour
+
+
+def of_share(share: float) -> str:
+    """Return the colour of `SCALE` for a number from 0 to 1."""
+    return SCALE[round(share * (len(SCALE) - 1))]

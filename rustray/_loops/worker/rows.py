@@ -9,12 +9,12 @@ import ast
 import functools
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from itertools import chain
 from typing import Any, NamedTuple
 
-from rustray._base.text.hidden_names import UNNAMED, is_hidden, with_user_names
+from rustray._base.text.hidden_names import UNNAMED, with_user_names
 from rustray._loops.worker.snapshots import ChangedLater
 from rustray._loops.worker.write_log import KERNEL_NAME
 from rustray._maps.columns import columns_of, key_name
@@ -38,13 +38,25 @@ _OF_METHODS = {"append": Effect.ITEM, "add": Effect.ITEM, "extend": Effect.ITEMS
 
 
 class Form(NamedTuple):
-    """The meaning of a record's text. It has `holes` holes, and `value` and `keys` are the numbers of some."""
+    """The meaning of a record's text. It has `holes` holes, and `value` and `keys` are the numbers of some.
+
+    `variable` includes the literal keys, as in "history['loss']".
+    """
 
     holes: int
     effect: Effect = Effect.NOTHING
     variable: str = ""
     value: int = 0
     keys: tuple[int, ...] = ()
+
+
+class Entry(NamedTuple):
+    """One row, with its `keys` apart from its `values`. It begins with an `item` of the record that has this `end`."""
+
+    keys: Row
+    values: Row
+    end: int = 0
+    item: int = 0
 
 
 @functools.lru_cache(maxsize=1000)
@@ -63,17 +75,20 @@ def form_of(text: str) -> Form:
         case _:
             return Form(holes)
     keys: list[int] = []
+    literals: list[str] = []
     while not isinstance(target, ast.Name):
         match target:
             case ast.Subscript(inner, key) | ast.Call(inner, [key, *_]):
                 keys[:0] = sorted(_holes_in(key))
+                parts = key.elts if isinstance(key, ast.Tuple) else [key]
+                literals[:0] = (f"[{part.value!r}]" for part in parts if isinstance(part, ast.Constant))
                 target = inner
             case ast.Attribute(inner):
                 target = inner
             case _:
                 return Form(holes)
-    variable = with_user_names(target.id).replace(UNNAMED, "value") if is_hidden(target.id) else target.id
-    return Form(holes, effect, variable, int(value[1:]), tuple(keys))
+    variable = with_user_names(target.id).replace(UNNAMED, "value")
+    return Form(holes, effect, variable + "".join(literals), int(value[1:]), tuple(keys))
 
 
 def _holes_in(node: ast.AST) -> list[int]:
@@ -89,12 +104,16 @@ def written_value(form: Form, hole: object) -> Any:
 
 
 def rows_of(records: Sequence[Any]) -> list[Row]:
+    return [entry.keys | entry.values for entry in entries_of(records)]
+
+
+def entries_of(records: Sequence[Any]) -> list[Entry]:
     """Return a row for each collected item. Variables with equally many items share their rows.
 
     A single peak does not belong to the first of three times, so it gets its own row.
     An iteration that collects nothing has one row with the variables that its ordered lines read, if there are any.
     """
-    items: dict[str, list[Mapping[object, object]]] = defaultdict(list)
+    items: dict[str, list[Entry]] = defaultdict(list)
     read: Row = {}
     position = 0
     while position < len(records):
@@ -104,34 +123,37 @@ def rows_of(records: Sequence[Any]) -> list[Row]:
         if form.effect is Effect.VARIABLES:
             read |= {name: value for name, value in holes[0].items() if not name.startswith("__")}
         elif form.effect is not Effect.NOTHING:
-            items[form.variable] += _items(form, holes)
-    by_count: dict[int, list[Row]] = {}
+            for number, (keys, value) in enumerate(_items(form, holes)):
+                entry = Entry(
+                    _key_columns(form, keys), dict(columns_of(value, form.variable)), position, number
+                )
+                items[form.variable].append(entry)
+    by_count: dict[int, list[Entry]] = {}
     for variable, own in items.items():
-        shared = by_count.setdefault(len(own), [{} for _item in own])
-        for row, columns in zip(shared, own, strict=True):
-            row |= {f"{key} ({variable})" if key in row else key: part for key, part in columns.items()}
-    rows = list(chain.from_iterable(by_count.values()))
-    return rows or ([read] if read else [])
+        shared = by_count.setdefault(len(own), own)
+        if shared is not own:
+            for entry, other in zip(shared, own, strict=True):
+                for row, columns in (entry.keys, other.keys), (entry.values, other.values):
+                    row |= {
+                        f"{key} ({variable})" if key in row else key: part for key, part in columns.items()
+                    }
+    entries = list(chain.from_iterable(by_count.values()))
+    return entries or ([Entry({}, read)] if read else [])
 
 
-def _items(form: Form, holes: Sequence[Any]) -> Iterable[Mapping[object, object]]:
+def _items(form: Form, holes: Sequence[Any]) -> Iterator[tuple[list[object], object]]:
+    """Yield the keys and the value of each item that a write adds."""
     keys = [holes[number] for number in form.keys]
     value = written_value(form, holes[form.value])
     if not has_items(form, value):
-        return [_columns(form.variable, keys, value)]
-    if form.effect is not Effect.PAIRS:
-        return (_columns(form.variable, keys, item) for item in value)
-    if isinstance(value, Mapping):
-        value = value.items()
-    return (_columns_of_pair(form.variable, keys, item) for item in value)
-
-
-def _columns_of_pair(variable: str, keys: Sequence[object], item: object) -> Mapping[object, object]:
-    if type(item) is tuple and len(item) == 2:
-        key, value = item
-        return _columns(variable, [*keys, key], value)
-    # A set and a `Counter` also have `update`, and take single items.
-    return _columns(variable, keys, item)
+        yield keys, value
+        return
+    has_pairs = form.effect is Effect.PAIRS
+    for item in value.items() if has_pairs and isinstance(value, Mapping) else value:
+        if has_pairs and type(item) is tuple and len(item) == 2:
+            yield [*keys, item[0]], item[1]
+        else:  # a set and a `Counter` also have `update`, and take single items
+            yield keys, item
 
 
 def has_items(form: Form, value: object) -> bool:
@@ -141,8 +163,7 @@ def has_items(form: Form, value: object) -> bool:
     return form.effect in (Effect.ITEMS, Effect.PAIRS) and isinstance(value, Iterable)
 
 
-def _columns(variable: str, keys: Sequence[object], value: object) -> Mapping[object, object]:
-    columns: dict[object, object] = {}
-    if keys:
-        columns |= columns_of(keys[0] if len(keys) == 1 else tuple(keys), key_name(variable))
-    return columns | dict(columns_of(value, variable))
+def _key_columns(form: Form, keys: Sequence[object]) -> Row:
+    if not keys:
+        return {}
+    return dict(columns_of(keys[0] if len(keys) == 1 else tuple(keys), key_name(form.variable)))

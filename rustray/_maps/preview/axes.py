@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import math
 import statistics
+from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -15,6 +16,7 @@ LOG_RATIO = 100
 """An axis may be logarithmic if its largest number is this many times its smallest."""
 LIMIT = 1e300
 """Larger numbers are drawn here, because their differences would overflow."""
+BINS = 15
 _DAY_S = 86400
 _EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
@@ -31,6 +33,31 @@ class Axis(NamedTuple):
         """Return the place of a number, from 0 to 1."""
         number = math.log10(number) if self.is_log else max(-LIMIT, min(LIMIT, number))
         return (number - self.low) / (self.high - self.low) if self.high > self.low else 0.5
+
+    def number_at(self, share: float) -> float:
+        number = self.low + share * (self.high - self.low)
+        return 10**number if self.is_log else number
+
+
+class Bin(NamedTuple):
+    """A bar of a histogram. The longest one has the `length` 1."""
+
+    low: float
+    high: float
+    length: float
+
+
+def histogram(numbers: Sequence[float]) -> list[Bin]:
+    axis = number_axis(numbers)
+    # Counts from 0 to 20 would put one value into some bins and two into others, which looks like peaks.
+    different = len(set(numbers))
+    count = different if different <= min(3 * BINS, len(numbers) / 3) else BINS
+    bins = Counter(min(count - 1, int(axis.share(number) * count)) for number in numbers)
+    longest = max(bins.values())
+    return [
+        Bin(axis.number_at(at / count), axis.number_at((at + 1) / count), size / longest)
+        for at, size in bins.items()
+    ]
 
 
 def is_logarithmic(numbers: Sequence[float]) -> bool:

@@ -13,37 +13,40 @@ from typing import Any
 
 from rustray._base.errors.short_values import date_text, is_secret, short
 from rustray._base.model.previews import Cell
+from rustray._base.text.hidden_names import with_user_names
 
 MAX_COLUMNS = 12
 MAX_CHARS = 40
 MAX_EXACT = 2**53
 """A browser reads each number as a float, which has no larger exact integers."""
 MAX_MAGNITUDE = 1e300
-_ARRAY_LIBRARIES = frozenset({"numpy", "torch", "jaxlib", "jax"})
+ARRAY_LIBRARIES = frozenset({"numpy", "torch", "jaxlib", "jax"})
 
 
 def cells_of(row: Mapping[Any, object]) -> dict[str, Cell]:
-    return {
-        column_name(name): "<hidden>" if is_secret(name) else cell_of(value)
-        for name, value in islice(row.items(), MAX_COLUMNS)
-    }
+    cells = {}
+    for name, value in islice(row.items(), MAX_COLUMNS):
+        cell = cell_of(value)
+        column = column_name(name)
+        # The items of `credentials` are secret too. The cell of a huge integer is a float.
+        is_hidden = is_secret(column.rstrip("[]'0123456789"), value if isinstance(value, int) else cell)
+        cells[column] = "<hidden>" if is_hidden else cell
+    return cells
 
 
 def column_name(name: object) -> str:
-    return _shortened(name if isinstance(name, str) else short(name))
+    return shortened(with_user_names(name) if isinstance(name, str) else short(name))
 
 
 def cell_of(value: Any) -> Cell:
     kind = type(value)
-    if value is None:
-        return None
     if isinstance(value, float):
         return float(value)
     if isinstance(value, str | PurePath):
-        return _shortened(os.fspath(value))
+        return shortened(os.fspath(value))
     if isinstance(value, datetime.date):
         return date_text(value.isoformat())
-    if kind.__module__.partition(".")[0] in _ARRAY_LIBRARIES and getattr(value, "shape", None) == ():
+    if kind.__module__.partition(".")[0] in ARRAY_LIBRARIES and getattr(value, "shape", None) == ():
         if getattr(value.dtype, "kind", "") in ("M", "m"):  # `item` may return the nanoseconds
             return date_text(str(value).partition(".")[0])
         value = value.item()
@@ -55,12 +58,12 @@ def cell_of(value: Any) -> Cell:
         and -MAX_MAGNITUDE < value < MAX_MAGNITUDE
     ):
         return int(value) if isinstance(value, int) and abs(value) <= MAX_EXACT else float(value)
-    return _shortened(short(value))
+    return shortened(short(value))
 
 
-def _shortened(text: str) -> str:
+def shortened(text: str, limit: int = MAX_CHARS) -> str:
     """A long text keeps its end, which identifies a path."""
-    return str(text) if len(text) <= MAX_CHARS else "…" + text[1 - MAX_CHARS :]
+    return str(text) if len(text) <= limit else "…" + text[1 - limit :]
 
 
 def cell_text(cell: Cell) -> str:

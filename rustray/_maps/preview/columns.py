@@ -1,18 +1,20 @@
-"""Chooses which columns of a preview to show, and against which axis. The card and the page begin with this choice."""
+"""The samples of a preview as columns, each with its places on an axis."""
 
 from __future__ import annotations
 
 import datetime
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from rustray._base.model.previews import Cell, Sample, is_finite, is_not_finite
-from rustray._maps.columns import may_repeat
+from rustray._base.model.previews import Cell, is_finite
+from rustray._base.text import colours
+from rustray._maps.preview.cells import cell_text, shortened
 
-POSITION = "position"
-MAX_GROUPS = 6
+MAX_LABELS = 20
+"""More texts do not fit on an axis."""
+MAX_LABEL_CHARS = 16
 _DATE = re.compile(r"\d{4}-\d\d-\d\d( \d\d:\d\d.*)?")
 
 
@@ -23,94 +25,73 @@ class Kind(Enum):
 
 
 class Column(NamedTuple):
-    """One cell for each sample. `numbers` are their places on an axis, with seconds since the epoch for dates."""
+    """One cell for each sample.
+
+    Attributes
+    ----------
+    numbers
+        Their places on an axis: seconds since the epoch for dates, and the rank for texts.
+    ranks
+        The rank of each different cell. Texts keep their order.
+    """
 
     name: str
     kind: Kind
     cells: Sequence[Cell]
     numbers: Sequence[float | None]
+    ranks: dict[Cell, int]
 
     @classmethod
-    def of(cls, name: str, cells: Sequence[Cell]) -> Column:
-        if any(isinstance(cell, int | float) for cell in cells):
-            return cls(name, Kind.NUMBER, cells, [cell if is_finite(cell) else None for cell in cells])
-        times = list(map(_timestamp, cells))
-        is_date = any(time is not None for time in times)
-        return cls(name, Kind.DATE if is_date else Kind.TEXT, cells, times)
+    def of(cls, name: str, cells: Sequence[Cell], *, is_parameter: bool = False) -> Column:
+        kind = Kind.NUMBER
+        numbers = [cell if is_finite(cell) else None for cell in cells]
+        if not any(isinstance(cell, int | float) for cell in cells):
+            kind = Kind.DATE
+            numbers = list(map(_timestamp, cells))
+        places = dict(zip(cells, numbers, strict=True))
+        places.pop(None, None)
+        order = sorted((cell for cell in places if places[cell] is not None), key=places.get)  # type: ignore[arg-type]
+        # All values of a parameter such as `[5, 10, "auto"]` need a place on the axis.
+        if (kind is Kind.DATE and not order) or (is_parameter and len(order) < len(places) <= MAX_LABELS):
+            kind = Kind.TEXT
+            order = list(places)
+        ranks = {cell: rank for rank, cell in enumerate(order)}
+        return cls(name, kind, cells, list(map(ranks.get, cells)) if kind is Kind.TEXT else numbers, ranks)
+
+    @classmethod
+    def of_rows(cls, rows: Sequence[Mapping[str, Cell]], *, are_parameters: bool = False) -> list[Column]:
+        names = dict.fromkeys(name for row in rows for name in row)
+        return [cls.of(name, [row.get(name) for row in rows], is_parameter=are_parameters) for name in names]
 
     @property
-    def distinct(self) -> list[Cell]:
-        return [cell for cell in dict.fromkeys(self.cells) if cell is not None and not is_not_finite(cell)]
+    def rows(self) -> list[int]:
+        """The rows that have a place on the axis."""
+        return [at for at, number in enumerate(self.numbers) if number is not None]
 
+    @property
+    def finite(self) -> list[float]:
+        return [number for number in self.numbers if number is not None]
 
-class Table(NamedTuple):
-    """The columns of some samples.
+    @property
+    def fits_axis(self) -> bool:
+        """A text such as "<DataFrame 500 × 3>" does not identify its value."""
+        if self.kind is not Kind.TEXT:
+            return True
+        return len(self.ranks) <= MAX_LABELS and not any(str(cell).startswith("<") for cell in self.ranks)
 
-    Attributes
-    ----------
-    values
-        The collected columns, without those that only repeat an input.
-    x
-        The input with the most different numbers or dates, or else the position.
-    groups
-        A column whose few values get a colour each, or None.
-    plotted
-        The collected numbers, without `groups`.
-    """
+    @property
+    def labels(self) -> list[str]:
+        """The short texts of the ranks. A long text keeps its end, which identifies a path."""
+        return [shortened(cell_text(cell), MAX_LABEL_CHARS) for cell in self.ranks]
 
-    inputs: Sequence[Column]
-    values: Sequence[Column]
-    position: Column
-    time: Column
-    x: Column
-    groups: Column | None
-    plotted: Sequence[Column]
-
-    @classmethod
-    def of(cls, samples: Sequence[Sample]) -> Table:
-        inputs = [
-            Column.of(name, [sample.inputs.get(name) for sample in samples])
-            for name in dict.fromkeys(name for sample in samples for name in sample.inputs)
-        ]
-        values = [
-            Column.of(name, [sample.values.get(name) for sample in samples])
-            for name in dict.fromkeys(name for sample in samples for name in sample.values)
-        ]
-        values = [column for column in values if not any(_repeats(column, given) for given in inputs)]
-        position = Column.of(POSITION, [sample.element for sample in samples])
-        # Of equally good inputs, take the last. In `for i, rate in enumerate(rates)`, that is the rate.
-        axes = [column for column in reversed(inputs) if column.kind is not Kind.TEXT]
-        x = max(axes, key=lambda column: len(column.distinct), default=position)
-        if len(x.distinct) < min(2, len(position.distinct)):
-            x = position
-        groups = _groups([column for column in (*inputs, *values) if column is not x], x)
-        plotted = [column for column in values if column.kind is Kind.NUMBER and column is not groups]
-        return cls(inputs, values, position, _times(samples), x, groups, plotted)
-
-
-def _times(samples: Sequence[Sample]) -> Column:
-    longest_s = max((sample.seconds or 0.0 for sample in samples), default=0.0)
-    unit, unit_s = ("ms", 0.001) if longest_s < 0.1 else ("s", 1) if longest_s < 600 else ("min", 60)
-    times = [None if sample.seconds is None else sample.seconds / unit_s for sample in samples]
-    return Column.of(f"time ({unit})", times)
-
-
-def _repeats(column: Column, given: Column) -> bool:
-    """Under another name, as in `{"T": temperature}`, only several equal values show that this is no coincidence."""
-    pairs = zip(column.cells, given.cells, strict=True)
-    is_equal = all(cell is None or cell == other for cell, other in pairs)
-    return is_equal and (may_repeat(column.name, given.name) or len(column.distinct) > 2)
-
-
-def _groups(columns: Sequence[Column], x: Column) -> Column | None:
-    """Return a column that distinguishes the rows at the same `x`, as the variable of an inner loop does."""
-    for column in columns:
-        count = len(column.distinct)
-        pairs = [pair for pair in zip(x.cells, column.cells, strict=True) if pair[1] is not None]
-        has_shared_x = len({place for place, _cell in pairs}) < len(set(pairs))
-        if 1 < count <= MAX_GROUPS and 2 * count <= len(pairs) and has_shared_x:
-            return column
-    return None
+    @property
+    def colours(self) -> dict[Cell, str]:
+        """A few texts get colours that differ much. Other values get a scale, by their rank."""
+        if self.kind is Kind.TEXT and len(self.ranks) <= len(colours.FUNCTIONS):
+            return dict(zip(self.ranks, colours.FUNCTIONS, strict=False))
+        return {
+            cell: colours.of_share(rank / max(1, len(self.ranks) - 1)) for cell, rank in self.ranks.items()
+        }
 
 
 def _timestamp(cell: Cell) -> float | None:

@@ -1,13 +1,16 @@
-"""Draws one small scatter plot as SVG. A card has no scripts, so it works in each front end and in a saved notebook."""
+"""Draws one small plot as SVG. A card has no scripts, so it works in each front end and in a saved notebook."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from html import escape
-from typing import NamedTuple
 
+from rustray._base.model.previews import is_not_finite
 from rustray._base.text import colours
-from rustray._maps.preview.axes import Axis
+from rustray._maps.preview.axes import Axis, date_axis, number_axis
+from rustray._maps.preview.charts import Chart
+from rustray._maps.preview.columns import Column, Kind
 
 WIDTH = 300
 HEIGHT = 150
@@ -16,61 +19,76 @@ BOTTOM = HEIGHT - 32
 PADDING = 6
 CHAR_WIDTH = 6.5
 MANY_POINTS = 120
+MAX_MARKS = 30
+HISTOGRAM_WIDTH = 40
+SLANTED_CHAR = 0.7 * CHAR_WIDTH
+"""The width and the height of a character in a label at 45 degrees."""
 
 
-class Series(NamedTuple):
-    colour: str
-    points: Sequence[tuple[float, float]]
+def svg_of(chart: Chart) -> str:
+    """The text has the colour of the theme."""
+    x_axis = _axis(chart.x)
+    y_axis = number_axis([*chart.y.finite, 0.0] if chart.starts_at_zero else chart.y.finite)
+    left = round(8 + CHAR_WIDTH * max([3, *(len(label) for _tick, label in y_axis.ticks)]))
+    slant = round(SLANTED_CHAR * max(map(len, chart.x.labels))) if chart.x.kind is Kind.TEXT else 0
+    start = max(slant, left + PADDING + (HISTOGRAM_WIDTH if chart.bins else 0))
+
+    def across(number: float) -> int:
+        return round(start + x_axis.share(number) * (WIDTH - start - PADDING))
+
+    def up(number: float) -> int:
+        return round(BOTTOM - PADDING - y_axis.share(number) * (BOTTOM - TOP - 2 * PADDING))
+
+    ticks = [(across(tick), label) for tick, label in x_axis.ticks]
+    grid = [f"M{left} {up(tick)}H{WIDTH}" for tick, _label in y_axis.ticks]
+    frame = [f"M{left} {TOP}V{BOTTOM}H{WIDTH}", *(f"M{place} {BOTTOM}v4" for place, _label in ticks)]
+    boxes = (
+        f"M{left} {up(low)}h{length * HISTOGRAM_WIDTH:.1f}V{up(high)}H{left}"
+        for low, high, length in chart.bins
+    )
+    parts = [
+        _path(grid, "currentColor", 'opacity=".12"'),
+        _path(frame, "currentColor", 'opacity=".45"'),
+        f'<path d="{"".join(boxes)}" opacity=".3"/>',
+        f'<g font-weight="bold">{_text(left, 13, chart.title, "start")}</g>',
+        _text((left + WIDTH) // 2, HEIGHT + slant - 3, chart.x.name, "middle"),
+        *(_text(left - 4, up(tick) + 4, label, "end") for tick, label in y_axis.ticks),
+        *(_slanted_labels(ticks) if slant else _x_labels(ticks)),
+    ]
+    steps = defaultdict(list)
+    bars = []
+    crosses = []
+    is_joined = False
+    for at, (x, y) in enumerate(zip(chart.x.numbers, chart.y.numbers, strict=True)):
+        has_failed = chart.samples[at].has_failed
+        if x is not None and has_failed:
+            crosses.append(f"M{across(x) - 4} {BOTTOM - 4}l8 8m0-8l-8 8")
+        if x is not None and is_not_finite(chart.y.cells[at]):
+            bars.append(f"M{across(x)} {TOP - 3}v7")
+        if x is not None and y is not None:
+            pixel = f"{across(x)} {up(y)}"
+            steps[chart.colours[at]].append(f"L{pixel}" if is_joined else f"M{pixel}h0")
+        is_joined = chart.glyph == "lines" and y is not None
+    size = 5 if len(chart.samples) <= MANY_POINTS else 3
+    look = f'stroke-width="{1.5 if chart.glyph == "lines" else size}" stroke-linecap="round"'
+    for colour, own in steps.items():
+        # Dots at the same pixel are drawn once.
+        parts.append(_path(dict.fromkeys(own) if chart.glyph == "dots" else own, colour, look))
+    for marks in bars, crosses:
+        parts.append(_path(marks[:: 1 + len(marks) // MAX_MARKS], colours.FAILED, 'stroke-width="2"'))
+    description = escape(f"{chart.y.name} against {chart.x.name}")
+    picture = (
+        f'<svg width="{WIDTH}" height="{HEIGHT + slant}" role="img" aria-label="{description}" font-size="11" '
+        f'fill="currentColor">{"".join(parts)}</svg>'
+    )
+    # In a notebook that is not trusted, Jupyter removes the tags of SVG. The labels would remain as one long word.
+    return f'<div style="flex:none;font-size:0px">{picture}</div>'
 
 
-class Plot(NamedTuple):
-    """`failed` and `not_finite` are places on the x axis that have no y. The text has the colour of the theme."""
-
-    title: str
-    x_name: str
-    x: Axis
-    y: Axis
-    series: Sequence[Series]
-    failed: Sequence[float] = ()
-    not_finite: Sequence[float] = ()
-
-    def svg(self) -> str:
-        left = round(8 + CHAR_WIDTH * max([3, *(len(label) for _tick, label in self.y.ticks)]))
-
-        def across(number: float) -> int:
-            return round(left + PADDING + self.x.share(number) * (WIDTH - left - 2 * PADDING))
-
-        def up(number: float) -> int:
-            return round(BOTTOM - PADDING - self.y.share(number) * (BOTTOM - TOP - 2 * PADDING))
-
-        grid = [f"M{left} {up(tick)}H{WIDTH}" for tick, _label in self.y.ticks]
-        frame = [
-            f"M{left} {TOP}V{BOTTOM}H{WIDTH}",
-            *(f"M{across(tick)} {BOTTOM}v4" for tick, _ in self.x.ticks),
-        ]
-        parts = [
-            _path(grid, "currentColor", 'opacity=".12"'),
-            _path(frame, "currentColor", 'opacity=".45"'),
-            f'<g font-weight="bold">{_text(left, 13, self.title, "start")}</g>',
-            _text((left + WIDTH) // 2, HEIGHT - 3, self.x_name, "middle"),
-            *(_text(left - 4, up(tick) + 4, label, "end") for tick, label in self.y.ticks),
-            *_x_labels([(across(tick), label) for tick, label in self.x.ticks]),
-        ]
-        size = 5 if sum(len(series.points) for series in self.series) <= MANY_POINTS else 3
-        for colour, points in self.series:
-            dots = (f"M{across(x)} {up(y)}h0" for x, y in points)
-            parts.append(_path(dots, colour, f'stroke-width="{size}" stroke-linecap="round"'))
-        bars = (f"M{across(x)} {TOP - 3}v7" for x in self.not_finite)
-        parts.append(_path(bars, colours.FAILED, 'stroke-width="2"'))
-        crosses = (f"M{across(x) - 4} {BOTTOM - 4}l8 8m0-8l-8 8" for x in self.failed)
-        parts.append(_path(crosses, colours.FAILED, 'stroke-width="2"'))
-        description = escape(f"{self.title} against {self.x_name}")
-        picture = (
-            f'<svg width="{WIDTH}" height="{HEIGHT}" role="img" aria-label="{description}" font-size="11" '
-            f'fill="currentColor">{"".join(parts)}</svg>'
-        )
-        # In a notebook that is not trusted, Jupyter removes the tags of SVG. The labels would remain as one long word.
-        return f'<div style="flex:none;font-size:0px">{picture}</div>'
+def _axis(column: Column) -> Axis:
+    if column.kind is Kind.TEXT:
+        return Axis(0, len(column.ranks) - 1, list(enumerate(column.labels)))
+    return date_axis(column.finite) if column.kind is Kind.DATE else number_axis(column.finite)
 
 
 def _x_labels(ticks: Sequence[tuple[int, str]]) -> list[str]:
@@ -86,9 +104,15 @@ def _x_labels(ticks: Sequence[tuple[int, str]]) -> list[str]:
     return labels
 
 
+def _slanted_labels(ticks: Sequence[tuple[int, str]]) -> list[str]:
+    return [
+        f'<text transform="translate({place + 3} {BOTTOM + 12})rotate(-45)" text-anchor="end">{escape(label)}</text>'
+        for place, label in ticks
+    ]
+
+
 def _path(steps: Iterable[str], colour: str, look: str) -> str:
-    """Points at the same pixel are drawn once."""
-    outline = "".join(dict.fromkeys(steps))
+    outline = "".join(steps)
     return f'<path d="{outline}" fill="none" stroke="{colour}" {look}/>' if outline else ""
 
 

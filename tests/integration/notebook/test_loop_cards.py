@@ -109,3 +109,19 @@ def test_the_help_leads_to_the_loop(notebook: Notebook) -> None:
 
 def test_the_results_of_an_unfinished_loop_are_visible(notebook: Notebook, tmp_path: Path) -> None:
     assert_results_are_visible(notebook, tmp_path)
+
+
+def test_the_plots_of_a_resumed_loop_have_the_earlier_results(notebook: Notebook) -> None:
+    # The owner keeps no preview of a run under two seconds.
+    cell = "import time\nys = []\nfor x in {}:\n    time.sleep(2.1 * (x == 4))\n    ys.append(12 // {})"
+    line = "%%remote --map --resume --name replotted\n"
+    assert notebook.run(line + cell.format("[4, 0, 2, 3]", "x")).error
+    assert "1 computed" in notebook.run(line + cell.format("[0, 3, 4]", "(x or 1)")).card
+    notebook.run(
+        "from rustray._base.model.previews import Preview\n"
+        "from rustray._storage.durable.runs import RunStore\n"
+        "stored = RunStore.here().find(rustray.runs('replotted')[0].id)\n"
+        "preview = Preview.unpack(stored.state.details.preview)"
+    )
+    rows = notebook.run("sorted((one.element, one.inputs['x'], one.values['ys']) for one in preview.samples)")
+    assert rows.value == "[(0, 0, 12), (1, 3, 4), (2, 4, 3)]"
