@@ -164,6 +164,24 @@ def _load_setproctitle() -> Callable[[str], None]:
     return setproctitle.setproctitle
 
 
+def is_writing(pid: int, path: str) -> bool:
+    """Return whether a process has a file open for writing. macOS does not report the mode, so any mode counts."""
+    import psutil
+
+    real = os.path.realpath(path)
+    with contextlib.suppress(psutil.Error):  # it has ended
+        files = psutil.Process(pid).open_files()
+        return any(file.path == real and getattr(file, "mode", "w") != "r" for file in files)
+    return False
+
+
+def is_mapping(pid: int, path: str) -> bool:
+    """Return whether a process has mapped a file into its memory. Always False on systems without /proc."""
+    with contextlib.suppress(OSError):
+        return b" %b\n" % os.fsencode(os.path.realpath(path)) in read_system_file(f"/proc/{pid}/maps")
+    return False
+
+
 def has_file_lock(group: int) -> bool:
     """Return whether a process of a process group has locked a file, such as an SQLite database."""
     if sys.platform == "darwin":

@@ -13,7 +13,7 @@ import pytest
 from rustray._base.wire.messages.client_node import Terminate
 from rustray._cluster.node import worker_pool
 from rustray._cluster.node.clients import WorkerProcess, WorkerProperties
-from rustray._cluster.node.worker_pool import EXIT_S, INTERRUPT_S, WorkerPool, worker_variables
+from rustray._cluster.node.worker_pool import EXIT_S, INTERRUPT_S, WorkerLogs, WorkerPool, worker_variables
 from tests.support.clocks import ManualClock, ManualLoop
 
 
@@ -34,7 +34,7 @@ class Workers:
             receive_all=lambda client: self.unread.pop(client, lambda _client: None)(client),
         )
         unused: Any = None
-        self.pool = WorkerPool(unused, clients, unused, unused, keep=2)
+        self.pool = WorkerPool(unused, clients, unused, WorkerLogs("no session/logs"), keep=2)
         for client in (1, 2):
             worker = WorkerProcess(client, WorkerProperties(1, b"", 1, ()), f"{client}.log")
             self.pool.workers[client] = worker
