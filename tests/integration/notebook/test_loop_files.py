@@ -151,3 +151,40 @@ def test_an_iteration_fails_if_it_reads_an_unfinished_file(
 )
 def test_ordinary_loops_may_share_a_file(notebook: Notebook, line: str, writer: str, reader: str) -> None:
     assert "2 of 2 done" in share(notebook, line, writer, reader)
+
+
+def test_a_crash_names_the_inputs_that_may_have_added_rows_twice(notebook: Notebook, line: str) -> None:
+    notebook.run("execute('create table rows (x)')")
+    body = "crash_at(x, 150); execute('insert into rows values (?)', [x])"
+    shown = notebook.run(f"{line} --keep-errors\nfor x in range(200):\n    {body}")
+    named = shown.card.partition("rows twice: ")[2].partition(". Check")[0]
+    ranges = [list(map(int, inputs.split(" to "))) for inputs in named.split("; ")]
+    twice = notebook.run("[x for x, in execute('select x from rows group by x having count(*) > 1')]").value
+    for x in [150, *eval(str(twice))]:
+        assert any(ends[0] <= x <= ends[-1] for ends in ranges), (x, named)
+
+
+def test_a_crash_in_a_loop_without_rows_gets_no_note(notebook: Notebook, line: str) -> None:
+    body = "crash_at(x, 15); Path(f'{x}.txt').write_text('text')"
+    assert "twice" not in notebook.run(f"{line} --keep-errors\nfor x in range(20):\n    {body}").card
+
+
+def test_a_table_is_dropped_only_with_one_connection_above_the_loop(notebook: Notebook, line: str) -> None:
+    notebook.run("""
+import pandas as pd
+def clean(x):
+    if x == 0:
+        wait_for(".second")
+    return pd.DataFrame({"x": [x]})
+""")
+    write = "clean(x).to_sql('rows', connection, if_exists='append' if x else 'replace', index=False)"
+    opening = "connection = sqlite3.connect('rows.db', timeout=600)"
+    shown = notebook.run(
+        f"{line}\nfor x in range(2):\n    {opening}\n    {write}\n    Path('.second').touch()"
+    )
+    refusal = shown.text["stderr"]
+    assert "dropped the table `rows` of rows.db" in refusal and "connection above the loop" in refusal
+    assert not notebook.run(f"{line}\n{opening}\nfor x in range(6):\n    {write}").error
+    assert notebook.run("connection.close(); [x for x, in execute('select * from rows')]").value == str(
+        [*range(6)]
+    )

@@ -245,6 +245,31 @@ def test_workers_may_read_the_database_that_an_ordered_line_fills() -> None:
     assert_like_plain(loop, setup=setup)
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "store(database, slow(i))",
+        "y = slow(i); last = database.execute('insert into results values (?)', [y]).rowcount",
+        "pd.DataFrame({'y': [slow(i)]}).to_sql('results', database, if_exists='append', index=False)",
+    ],
+)
+def test_a_line_with_an_outside_connection_is_ordered(line: str) -> None:
+    setup = """
+        import sqlite3, pandas as pd
+        def slow(i): return 10 * i
+        def store(database, y): database.execute("insert into results values (?)", [y])
+    """
+    loop = f"""
+        database = sqlite3.connect(":memory:")
+        database.execute("create table results (y)")
+        for i in range(3):
+            {line}
+        results = database.execute("select y from results").fetchall()
+        database.close()
+    """
+    assert assert_like_plain(loop, setup=setup).space["results"] == [(0,), (10,), (20,)]
+
+
 def test_the_note_for_ssh_needs_a_written_file() -> None:
     assert "file best on this computer" in replayed("pass", "write('best')").note_for_ssh()
     assert "file scores on this computer" in replayed("pass", "log.write('1')").note_for_ssh()

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
 import logging
 import os
+import sqlite3
 from array import array
 from pathlib import Path
 
@@ -15,6 +18,7 @@ from rustray._maps.kinds import MAP
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.plan import Plan
 from rustray._maps.records import Chunk, Outcome, Status
+from rustray._runtime.fingerprints.files.events import observe_tables
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
 
 SCRATCH = "write('in.txt'); read('in.txt')"
@@ -26,6 +30,11 @@ def write(path: str, mode: str = "w") -> None:
         file.write("row")
 
 
+def sql(script: str, file: str = "db") -> None:
+    with contextlib.closing(sqlite3.connect(file)) as connection:
+        connection.executescript(script)
+
+
 @pytest.fixture(autouse=True)
 def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
@@ -35,7 +44,7 @@ def outcome_of(body: str, index: int) -> Outcome:
     names = {"write": write, "read": lambda path: Path(path).read_text(), "os": os, "logging": logging}
     files = BatchFiles(Observer(is_copy=False, waits=False))
     with files.element(lambda: 0):
-        exec(body, {"i": index, **names})
+        exec(body, {"i": index, "sql": sql, **names})
     return Outcome([None], array("d", [1.0]), reads=files.report([0])._replace(worker=str(index % 2)))
 
 
@@ -117,3 +126,61 @@ def test_other_uses_of_files_get_at_most_a_note(body: str, note: str) -> None:
     assert status is Status.DONE
     assert note in notes
     assert bool(notes) == bool(note)
+
+
+@pytest.mark.parametrize(
+    ("body", "status", "note"),
+    [
+        ("sql('insert into t values (1)')", Status.DONE, "appended to the table `t` of db"),
+        (
+            "sql('insert into t values (1)' if i else 'drop table t; create table t (x)')",
+            Status.REFUSED,
+            "dropped",
+        ),
+        ("sql('select * from t')", Status.DONE, ""),
+        ("sql(f'update t set x = {i} where x = 0')", Status.DONE, ""),
+        ("sql(f'create table t{i} (x); insert into t{i} values (1); drop table t{i}')", Status.DONE, ""),
+        ("sql('create temp table s (x); insert into s values (1); drop table s')", Status.DONE, ""),
+        ("sql('create table t (x); insert into t values (1); drop table t', ':memory:')", Status.DONE, ""),
+        ("sql('create table t (x); insert into t values (1); drop table t', '.hidden')", Status.DONE, ""),
+        ("__name__ = 'optuna.storages'; sql('drop table t; create table t (x)')", Status.DONE, ""),
+        ("__name__ = 'mlflow.store'; sql('insert into t values (1)')", Status.DONE, ""),
+    ],
+)
+def test_the_tables_of_sqlite_are_checked_like_files(body: str, status: Status, note: str) -> None:
+    observe_tables()
+    sql("create table t (x)")
+    ended, notes = run(body)
+    assert ended is status
+    assert note in notes
+    assert bool(notes) == bool(note)
+
+
+@pytest.mark.parametrize(
+    ("body", "adds_rows"),
+    [
+        ("write('t.csv', 'a')", True),
+        ("sql('create table t (x); update t set x = 1')", True),
+        ("write('t')", False),
+    ],
+)
+def test_after_a_crash_a_loop_that_adds_rows_runs_each_iteration_alone(body: str, adds_rows: bool) -> None:
+    observe_tables()
+    core = MapCore(Plan(may_batch=True, may_give_up=False), kind=LoopKind("for"))
+    inputs = range(1000)
+    core.step(events.InputsAdded(Chunk(inputs, [], inputs, inputs, is_plain=True, is_last=True)), 0.0)
+    first, *_others = core.step(events.Tick(workers=2), 0.0)
+    assert isinstance(first, events.Submit)
+    outcome = dataclasses.replace(outcome_of(body, 0), seconds=array("d", [1e-4]))
+    core.step(events.BatchAnswered(first.batch, outcome), 0.0)
+    core.step(events.BatchRepeated(1, 3, "1 to 3"), 0.0)
+    core.step(events.BatchRepeated(2, 2, "2"), 0.0)
+    sizes = {
+        action.batch.size for action in core.step(events.Tick(2), 0.0) if isinstance(action, events.Submit)
+    }
+    assert (sizes == {1}) == adds_rows
+    core.step(events.StopRequested(Status.STOPPED), 0.0)
+    notes = [
+        action.text for action in core.step(events.TasksStopped(), 0.0) if isinstance(action, events.Note)
+    ]
+    assert any("rows twice: 1 to 3. " in note for note in notes) == adds_rows

@@ -1,0 +1,77 @@
+"""SQLite: reports the tables that statements write.
+
+Python has an audit event for a new connection, but the connection accepts no call until after that event. So we replace
+`connect`, and give each connection an authorizer. SQLite calls it when it prepares a statement.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+import traceback
+from collections.abc import Callable
+from enum import Enum
+from typing import Any, NamedTuple
+
+from rustray._base import patches
+from rustray._base.system.modules import imported
+
+_FOR_SEVERAL_PROCESSES = frozenset({"mlflow", "optuna"})
+"""These packages expect that several processes share their database."""
+
+
+class Action(Enum):
+    """The values are SQLite's codes for an authorizer."""
+
+    DELETE = 9
+    DROP = 11
+    INSERT = 18
+    UPDATE = 23
+
+
+_ACTIONS = {action.value: action for action in Action}
+
+
+class Table(NamedTuple):
+    file: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"table `{self.name}` of {self.file}"
+
+
+def report_writes(listener: Callable[[Action, Table], None]) -> None:
+    """Report the writes of all later connections to files. A table has the absolute path of its file."""
+    try:
+        import _sqlite3
+    except ImportError:  # this Python was built without it
+        return
+    original = _sqlite3.connect
+
+    def authorize(file: str, code: int, name: str, _column: str, schema: str, _trigger: str) -> int:
+        if code in _ACTIONS and schema == "main" and not name.startswith("sqlite_"):
+            listener(_ACTIONS[code], Table(file, name))
+        return _sqlite3.SQLITE_OK
+
+    @functools.wraps(original)
+    def connect(database: Any, *args: Any, **options: Any) -> Any:
+        connection = original(database, *args, **options)
+        if (file := file_of(os.fsdecode(database))) and not _is_for_several_processes():
+            connection.set_authorizer(functools.partial(authorize, os.path.abspath(file)))
+        return connection
+
+    for module in filter(None, map(imported, ["_sqlite3", "sqlite3.dbapi2", "sqlite3"])):
+        if vars(module).get("connect") is original:
+            patches.replace(module, "connect", connect)
+
+
+def file_of(database: str) -> str:
+    """Return the path in the first argument of `connect`, or "" for a database without a file."""
+    path = database.removeprefix("file:").partition("?")[0]
+    return "" if path == ":memory:" else path
+
+
+def _is_for_several_processes() -> bool:
+    modules = (str(frame.f_globals.get("__name__")) for frame, _line in traceback.walk_stack(sys._getframe()))
+    return any(module.partition(".")[0] in _FOR_SEVERAL_PROCESSES for module in modules)
