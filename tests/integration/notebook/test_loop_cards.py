@@ -125,3 +125,15 @@ def test_the_plots_of_a_resumed_loop_have_the_earlier_results(notebook: Notebook
     )
     rows = notebook.run("sorted((one.element, one.inputs['x'], one.values['ys']) for one in preview.samples)")
     assert rows.value == "[(0, 0, 12), (1, 3, 4), (2, 4, 3)]"
+
+
+def test_the_card_says_that_an_iteration_was_suspended(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    urgent = "rustray.get(rustray.remote(abs).options(priority=10).remote(-1))"
+    notebook.run(
+        f"import threading\nthread = threading.Thread(target=lambda: [gate.wait_for_waiters(), {urgent}, gate.open()])"
+    )
+    loop = "%%remote --map --num-cpus 4\nfor x in range(1):\n    wait()"
+    notebook.run("def wait(): gate.wait()\nthread.start()")
+    assert "iterations were suspended" in notebook.run(loop).card
+    assert gate.waiters == 1 and "suspended" not in notebook.run(loop).card
