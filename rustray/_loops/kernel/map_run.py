@@ -36,6 +36,7 @@ from rustray._loops.kernel.loop_cell import Call, CellElements, LoopCell
 from rustray._loops.kernel.loop_run import LoopRun
 from rustray._loops.kernel.output import output_in_order
 from rustray._loops.kernel.replay import Replay
+from rustray._loops.kernel.second_run import keeps_items
 from rustray._loops.kernel.seeds import NotebookSeeds, kernel_history
 from rustray._loops.worker.async_cell import AsyncMappedCell
 from rustray._loops.worker.lastprivate import LastPrivate
@@ -251,7 +252,12 @@ def _new_run(
         work = dataclasses.replace(work, global_seeds=elements.seeds)
     outputs = _outputs(cell)
     kind = LoopKind(
-        cell.loop, elements.body.collected, elements.created, call.function, has_only_writes=len(outputs) == 1
+        cell.loop,
+        elements.body.collected,
+        elements.created,
+        call.function,
+        has_only_writes=len(outputs) == 1,
+        keeps_items=keeps_items(shell.user_ns, elements.body.collected, replay.plan.write_lines),
     )
     layout = Layout(
         name,

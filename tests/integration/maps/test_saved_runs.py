@@ -13,7 +13,7 @@ import pytest
 
 import rustray
 from rustray._maps import progress
-from rustray._maps.saved.writing import saver
+from rustray._maps.saved.writing import expendable, saver
 from rustray._storage.durable import record_file
 from rustray._storage.durable.runs import RunStore, read_all
 from rustray._ui.cli import main
@@ -106,11 +106,26 @@ def test_the_disk_never_fails_a_map(monkeypatch: pytest.MonkeyPatch, is_full: bo
     )
 
 
+def keep_successes(monkeypatch: pytest.MonkeyPatch, megabytes: float) -> None:
+    """Let each success keep its values, however quick it is. Together they may have this size."""
+    monkeypatch.setattr(expendable, "KEPT_AFTER_S", 0.0)
+    monkeypatch.setattr(saver, "TURN_S", 1000.0)
+    monkeypatch.setenv("RUSTRAY_RUNS_GIB", str(5 * megabytes * MB / 2**30))
+
+
+def test_successes_share_a_fifth_of_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    keep_successes(monkeypatch, megabytes=2.5)
+    sweep(f"bytes({MB} + 1 // x)", [0, 1])
+    sweep(f"bytes({MB})", [0, 1], resume=True)
+    for number in range(3):
+        rustray.map(bytes, [MB], name=f"success{number}")
+    assert megabytes() == [1, 1, 0, 2, 0]
+
+
 def test_a_long_success_keeps_some_values_but_is_not_resumed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(saver, "LONG_S", 0.0)
-    monkeypatch.setattr(saver, "FINISHED_BYTES", 2.5 * MB)
+    keep_successes(monkeypatch, megabytes=2.5)
     sweep(f"bytes({MB})", range(5), max_rate=1000)
     assert rustray.runs("f")[0].results == [bytes(MB)] * 2
     assert "f: Only 2 of its 5 ended elements are on the disk." in capsys.readouterr().err
@@ -118,7 +133,7 @@ def test_a_long_success_keeps_some_values_but_is_not_resumed(
 
 
 def test_a_quick_repair_keeps_all_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(saver, "FINISHED_BYTES", 1)
+    monkeypatch.setattr(saver, "EXPENDABLE_SHARE", 0.0)
     sweep("6 // x")
     sweep("-1", resume=True)
     assert rustray.runs("f")[0].results == [6, 3, -1]
@@ -130,6 +145,7 @@ def test_a_success_with_resume_keeps_its_values_unless_it_was_cheap(
 ) -> None:
     monkeypatch.setattr(saver, "CHEAP_S", cheap_s)
     monkeypatch.setattr(saver, "QUICK_S", 1000.0)
+    monkeypatch.setattr(expendable, "KEPT_AFTER_S", 1000.0)
     # Only in a script does each replicate keep its values. A process of pytest-xdist is no script.
     monkeypatch.setattr("rustray._maps.saved.lookup.map_values.is_script", lambda: True)
     first, second = (sweep(f"os.urandom({MB})", resume=True) for _replicate in range(2))

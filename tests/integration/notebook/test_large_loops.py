@@ -142,3 +142,20 @@ def test_a_finished_loop_holds_none_of_its_arrays(notebook: Notebook) -> None:
     assert notebook.run("len(corners)").value == "8"
     large = "{row['object_id'] for row in list_objects(limit=10_000) if row['object_size'] > 1e6} - older"
     eventually(lambda: notebook.run(large).value == "set()")
+
+
+def test_a_success_keeps_its_items_but_not_the_terms_of_a_large_sum(notebook: Notebook) -> None:
+    notebook.run(SETUP)
+    loop = "%%remote --map --name {}\n{}\nfor i in range(20):\n    time.sleep(1.1)\n    {}"
+    count = "len(rustray.runs({!r})[0].to_pandas())"
+    assert "disk" not in notebook.run(loop.format("items", "images = []", "images.append(image(i))")).card
+    assert notebook.run(count.format("items")).value == "20"
+    assert (
+        "disk"
+        not in notebook.run(loop.format("terms", "total = np.zeros(250_000)", "total += image(i)")).card
+    )
+    assert notebook.run(count.format("terms")).error
+    notebook.run("import os; os.environ['RUSTRAY_RUNS_GIB'] = '0.1'")
+    card = notebook.run(loop.format("many", "images = []", "images.append(image(i))")).card
+    notebook.run("del os.environ['RUSTRAY_RUNS_GIB']")
+    assert "Not all results are saved on the disk" in card

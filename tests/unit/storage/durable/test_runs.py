@@ -119,3 +119,19 @@ def test_expiry_removes_damaged_runs_and_leaves_other_files(tmp_path: Path) -> N
     assert folder.read() is None
     store.expire()
     assert store.folders() == [] and (tmp_path / "tensorboard" / "monday").exists()
+
+
+@pytest.mark.parametrize(
+    ("limit", "free", "evicted"),
+    [(300, 900, []), (299, 900, ["old"]), (149, 900, ["old", "new"]), (300, 99, ["old"])],
+)
+def test_expendable_values_keep_to_their_share_and_leave_the_reserve(
+    limit: int, free: int, evicted: list[str]
+) -> None:
+    saved = [
+        RunSize("new", 3.0, 30, 30, is_expendable=True),
+        RunSize("old", 2.0, 30, 30, is_expendable=True),
+        RunSize("resumed", 1.0, 30, 30),
+        RunSize("held", 1.0, 30, 0, is_expendable=True),
+    ]
+    assert plan_cleanup(saved, now=10.0, limit=limit, disk=DiskSpace(1000, free), needed=0).evicted == evicted
