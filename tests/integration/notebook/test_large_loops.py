@@ -159,3 +159,33 @@ def test_a_success_keeps_its_items_but_not_the_terms_of_a_large_sum(notebook: No
     card = notebook.run(loop.format("many", "images = []", "images.append(image(i))")).card
     notebook.run("del os.environ['RUSTRAY_RUNS_GIB']")
     assert "Not all results are saved on the disk" in card
+
+
+def test_workers_pass_a_slow_iteration(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(
+        f"{SETUP}\ndef slow(i):\n    {{1: gate.wait, 149: gate.open}}.get(i, int)()\n    return image(i)"
+    )
+    shown = notebook.run(
+        "%%remote --map\ntotal = np.zeros(250_000)\nfor i in range(150):\n    total += slow(i)"
+    )
+    assert gate.waiters == 1 and not shown.error
+    assert notebook.run("bool((total == expected(range(150))).all())").value == "True"
+
+
+def test_rows_that_wait_for_the_end_are_loaded_one_by_one(notebook: Notebook) -> None:
+    notebook.run(f"""{SETUP}
+import gc
+class Result:
+    def __init__(self, i):
+        self.image = image(i)
+class Writer:
+    counts = []
+    def write(self, result):
+        self.counts.append(sum(type(value) is Result for value in gc.get_objects()))
+def compute(i):
+    return Result(i)
+writer = Writer()
+""")
+    assert not notebook.run("%%remote --map\nfor i in range(60):\n    writer.write(compute(i))").error
+    assert notebook.run("len(writer.counts), max(writer.counts) < 25").value == "(60, True)"
