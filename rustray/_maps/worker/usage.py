@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import threading
+from collections.abc import Iterable
 from time import perf_counter
 
 from rustray._base.model.resources import CPU
 from rustray._base.model.runs import RunUsage
 from rustray._base.system.memory import return_spare_memory
 from rustray._base.system.modules import imported
-from rustray._base.system.processes import ProcessCounters, own_memory, process_counters, reset_own_peak
+from rustray._base.system.processes import (
+    ProcessCounters,
+    own_memory,
+    private_memory,
+    process_counters,
+    reset_own_peak,
+)
+from rustray._runtime.client.functions import LastCall
 from rustray.runtime_context import RuntimeContext
 
 MEASURED_AFTER_S = 0.01
 """The present memory is read only after a task of this length, because that would slow down a quicker task."""
+GROWN_SHARE = 0.25
+"""A worker has grown if it has added this share of the memory that limits its map."""
 
 
 def _counters_with_pools() -> ProcessCounters:
@@ -70,3 +81,24 @@ class UsageMeter:
             peak = max(peak, after.largest_child)
         cpus = RuntimeContext().get_assigned_resources().get(CPU, 0.0)
         return RunUsage(max(0.0, after.cpu_seconds - before.cpu_seconds), cpus * seconds, peak)
+
+
+class Growth:
+    """The memory that stays in a worker between its batches, as after the calls of a library that leaks.
+
+    The scheduler takes the size of a worker for the need of a task, and would start fewer and fewer. A new worker helps
+    only against memory that was added after the first batch, because that batch imports and loads what all need.
+    """
+
+    def __init__(self) -> None:
+        self._first_bytes: int | None = None
+
+    def end_if_too_large(self, results: Iterable[object], *, result_bytes: int, limiting_memory: int) -> None:
+        """A batch has ended with these results. Raise LastCall if a new worker should take the next one."""
+        if self._first_bytes is not None and not limiting_memory:
+            return
+        kept = private_memory(os.getpid()) - result_bytes
+        if self._first_bytes is None:
+            self._first_bytes = max(0, kept)
+        if kept - self._first_bytes > GROWN_SHARE * limiting_memory:
+            raise LastCall(tuple(results))

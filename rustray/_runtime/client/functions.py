@@ -28,7 +28,7 @@ class Code(NamedTuple):
 
 
 class LastCall(BaseException):
-    """The last call of a `LimitedCalls` raises this exception. The worker sends the result and ends its process."""
+    """The last call of a `LimitedCalls` or of a grown worker raises this. The worker sends the result and ends."""
 
     def __init__(self, value: object, error: BaseException | None = None) -> None:
         self.value = value

@@ -83,6 +83,7 @@ class SchedulingClass:
         self.idle: dict[LeaseNumber, ClientLease] = {}  # leases without a task, the longest idle first
         self.has_remote_leases = False  # whether another node has granted a lease
         self.false_starts = 0  # workers in a row that have died before they started a task
+        self.limiting_memory = 0  # the bytes of one task, once they have limited how many run at once
         self.has_memory_notice = False  # whether the user has seen that memory limits its tasks
         self.has_file_notice = False  # the same for the limit of open files
         self.unused_since = clock.now()

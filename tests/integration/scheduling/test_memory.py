@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 
 import pytest
 
@@ -160,3 +161,21 @@ def test_six_actors_fit_on_one_cpu_and_sizes_have_units():
         assert not rustray.available_resources().get("memory")
     finally:
         rustray.shutdown()
+
+
+def leak_or_use(mib, leaks):
+    """Return the pid. The memory either stays in the worker, or is free again after the call."""
+    block = b"x" * (mib * MIB)
+    if leaks:
+        vars(time).setdefault("leaked", []).append(block)
+    time.sleep(0.4)
+    return os.getpid()
+
+
+def test_a_map_that_leaks_gets_new_workers(small_machine):
+    pids = rustray.map(lambda _number: leak_or_use(12, leaks=True), range(130))
+    assert max(Counter(pids[-50:]).values()) < 25
+
+
+def test_a_map_whose_elements_need_much_memory_keeps_its_workers(small_machine):
+    assert len(set(rustray.map(lambda _number: leak_or_use(400, leaks=False), range(20))[10:])) <= 2
