@@ -16,7 +16,7 @@ import pytest
 import rustray
 from rustray._base.wire.messages.queries import ListNodes
 from rustray.clusters import Cluster
-from rustray.errors import ClusterStartError, InfeasibleError, WorkerCrashedError
+from rustray.errors import ClusterStartError, InfeasibleError, MapError, WorkerCrashedError
 from tests.launchers.conftest import launcher_processes
 from tests.support import Gate, eventually, rustray_command, tick, ticks
 
@@ -262,6 +262,30 @@ def test_a_map_names_the_job_that_was_cancelled(cluster: Cluster, tmp_path: Path
     gate.open()
     running.wait()
     assert note in rustray_command("runs", "training")
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("retries", "cancelled"), [(1, 3), (0, 1)])
+def test_a_cancelled_job_uses_up_no_retry(
+    cluster: Cluster, tmp_path: Path, retries: int, cancelled: int
+) -> None:
+    cluster.scale(0, on="slurm", max_nodes=1)
+    rustray.init("work")
+    gate = Gate(tmp_path / "gate")
+    running = rustray.map(lambda _number: gate.wait(), [0], name="training", block=False, max_retries=retries)
+    for attempt in range(1, cancelled + 1):
+        gate.wait_for_waiters(attempt, timeout=120)
+        command = ["squeue", "--noheader", "--states=running", "--format=%i"]
+        job = subprocess.check_output(command, text=True).strip()
+        subprocess.run(["scancel", job], check=True)
+    if retries:
+        gate.wait_for_waiters(cancelled + 1, timeout=120)
+        gate.open()
+        running.wait()
+    else:
+        with pytest.raises(MapError, match=f"Slurm job {job}: "):
+            running.wait()
+        assert "--resume" in str(running.failed[0][1])
 
 
 def test_stop_cancels_only_the_jobs_of_a_killed_cluster(cluster: Cluster) -> None:

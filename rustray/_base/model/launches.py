@@ -20,6 +20,9 @@ JOB_CLOCK_S = 5.0
 """The clock of Slurm may differ by this time from the clock of a node."""
 SPREAD = 1.1
 """A task may take this many times as long as is typical, and should still end within its job."""
+OUT_OF_MEMORY = "out of memory"
+TIME_LIMIT = "it has reached its time limit"
+"""The reasons in `Launch.ended` for which the work itself may be to blame."""
 NO_GPU_JOB = Match(GPU_JOB, NOT_IN, (YES,))
 
 _SBATCH_OPTIONS = {

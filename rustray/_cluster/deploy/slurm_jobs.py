@@ -15,6 +15,8 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from rustray._base.model.launches import OUT_OF_MEMORY, TIME_LIMIT
+
 MIN_PAUSE_S = 10.5
 """So no minute has more than six calls."""
 MAX_PAUSE_S = 120.0
@@ -26,10 +28,10 @@ ENDED = frozenset(
 END_REASONS = {
     "CANCELLED": "cancelled",
     "NODE_FAIL": "its machine has failed",
-    "OUT_OF_MEMORY": "out of memory",
+    "OUT_OF_MEMORY": OUT_OF_MEMORY,
     "PENDING": "put into the queue again",
     "PREEMPTED": "preempted by another job",
-    "TIMEOUT": "it has reached its time limit",
+    "TIMEOUT": TIME_LIMIT,
 }
 """What the state of a job means after its node has left."""
 MAX_REASONS = 200

@@ -36,6 +36,13 @@ BY_ITSELF = (ExitKind.EXIT, ExitKind.SIGNAL)
 """The process exited, or a signal killed it. The node did not kill it."""
 
 
+def running_number(in_flight: Mapping[int, Task], started: int, kind: ExitKind) -> int:
+    """Return the number of the task that counts as running. The page of a dead worker shows `started`."""
+    if kind == ExitKind.NODE_LOST and started not in in_flight:
+        return next(iter(in_flight), 0)  # the page was not up to date
+    return started
+
+
 def of_lease(
     in_flight: Mapping[int, Task], started: int, kind: ExitKind, text: str, position: Position | None = None
 ) -> tuple[list[Task], list[tuple[Task, bytes]]]:
@@ -47,8 +54,7 @@ def of_lease(
     """
     again: list[Task] = []
     failed: list[tuple[Task, bytes]] = []
-    if kind == ExitKind.NODE_LOST and started not in in_flight:
-        started = next(iter(in_flight), 0)  # the page was not up to date
+    started = running_number(in_flight, started, kind)
     costs_a_retry = kind not in (ExitKind.CANCELLED, ExitKind.REQUEUE, ExitKind.TIMEOUT)
     has_run = started in in_flight
     for number, task in in_flight.items():
