@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import dataclasses
 import functools
 import gc
 import math
@@ -40,6 +41,7 @@ from rustray._maps.worker.batch import FunctionCaller
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.node_backend import NodeBackend
 from rustray._runtime.client.session import Session
+from rustray._runtime.fingerprints.values import needless
 from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Subject
 from rustray.errors import ActorDiedError, OptionError, SessionError
 
@@ -265,6 +267,32 @@ def test_these_loops_send_their_hashes_while_they_run(
     owner = succeeding()
     run_loop(session, owner, iter("abcd"))
     assert owner.early == 4
+
+
+class EndingOwner(HashingOwner):
+    """The run ends while the driver hashes. Each further report repeats the end."""
+
+    def __init__(self, end: Report) -> None:
+        super().__init__()
+        self.end = end
+        self.reports = 0
+
+    def report(self, received: int, timeout: float) -> Report:
+        self.reports += 1
+        return self.end if self.reports > 1 else Report()
+
+
+@pytest.mark.usefixtures("stays_young")
+@pytest.mark.parametrize("needs_hashes", [False, True])
+def test_a_success_waits_for_a_begun_hash_only_if_the_owner_needs_it(
+    session: Session, monkeypatch: pytest.MonkeyPatch, needs_hashes: bool
+) -> None:
+    monkeypatch.setattr(map_values, "YOUNG_LOOP_S", 0.0)
+    monkeypatch.setattr(needless, "ASK_S", 0.0)
+    end = dataclasses.replace(finished(range(4), Status.DONE), uses_disk=True, needs_hashes=needs_hashes)
+    owner = EndingOwner(end)
+    run_loop(session, owner, [["a"], ["b"], ["c"], ["d"]])
+    assert len(owner.names) == (4 if needs_hashes else 0)
 
 
 def test_a_stop_from_elsewhere_is_an_error_for_the_caller(session: Session) -> None:

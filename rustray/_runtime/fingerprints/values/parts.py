@@ -345,7 +345,7 @@ class PartHasher(ValueHasher):
 
     def _find_plain_data(self, block: list[Any]) -> PlainData | None:
         plain = super()._find_plain_data(block)
-        if plain and any(package.path_of(part) for package in self._large for part in plain.mutable.values()):
+        if plain and any(package.path_of(part) for package in self._large for part in plain.mutable):
             return None  # a list or dict of a large package counts by its place there
         return plain
 

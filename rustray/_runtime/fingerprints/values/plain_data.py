@@ -26,12 +26,15 @@ _VALUE_CLASSES = frozenset(
 _MAX_LEVELS = 30
 _MAX_LEVEL_ITEMS = 2_000_000
 """Limits the memory of the search. A tuple that all records share counts again for each record."""
+_MAX_REPEATS = 4
+"""A shared list or dict is hashed at each of its places, such as both ends of an edge. This limits their average."""
 
 
 class PlainData(NamedTuple):
-    """The lists and dicts in some data by their ids, level by level, its possible paths, and its `_VALUE_CLASSES`."""
+    """The lists and dicts at each place in some data, level by level, its possible paths, and its `_VALUE_CLASSES`."""
 
-    mutable: dict[int, object]
+    mutable: list[object]
+    ids: list[int]  # of `mutable`
     strings: set[str]
     classes: set[type]
 
@@ -39,9 +42,10 @@ class PlainData(NamedTuple):
 def find_plain_data(items: Sequence[Any]) -> PlainData | None:
     """Return None if the items contain any other type, including a subclass, or if they are too deep or too large.
 
-    Also return None if a list or dict appears twice. It may be large, or part of a cycle.
+    Also return None if lists and dicts appear very often, as in a cycle.
     """
-    data = PlainData(mutable={}, strings=set(), classes=set())
+    data = PlainData(mutable=[], ids=[], strings=set(), classes=set())
+    distinct: set[int] = set()
     for _level in range(_MAX_LEVELS):
         kinds = set(map(type, items))
         classes = kinds - MARSHALLED - CONTAINERS
@@ -55,19 +59,22 @@ def find_plain_data(items: Sequence[Any]) -> PlainData | None:
         tuples = _of_type(tuple, items, kinds)
         dicts = _of_type(dict, items, kinds)
         mutable = [*lists, *dicts]
-        expected = len(data.mutable) + len(mutable)
-        data.mutable.update(zip(map(id, mutable), mutable, strict=True))
-        has_repeats = len(data.mutable) < expected
-        if has_repeats or sum(map(len, chain(mutable, tuples))) > _MAX_LEVEL_ITEMS:
+        ids = list(map(id, mutable))
+        data.mutable.extend(mutable)
+        data.ids.extend(ids)
+        distinct.update(ids)
+        repeats_too_often = len(data.ids) > _MAX_REPEATS * len(distinct)
+        if repeats_too_often or sum(map(len, chain(mutable, tuples))) > _MAX_LEVEL_ITEMS:
             return None
         keys = list(chain.from_iterable(dicts))
         key_kinds = set(map(type, keys))
-        if not key_kinds <= MARSHALLED:
+        if not key_kinds <= MARSHALLED | {tuple}:
             return None
         data.strings.update(strings_in(keys, key_kinds, are_keys=True))
         times = chain.from_iterable(_of_type(cls, items, kinds) for cls in classes if hasattr(cls, "tzinfo"))
         zones = [time.tzinfo for time in times]
         items = [*chain.from_iterable(chain(lists, tuples, map(dict.values, dicts))), *zones]
+        items += _of_type(tuple, keys, key_kinds)
     return None
 
 

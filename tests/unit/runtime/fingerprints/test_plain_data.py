@@ -6,7 +6,7 @@ import copy
 import marshal
 import sys
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from http import HTTPMethod, HTTPStatus
@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 
 from rustray._runtime.fingerprints.files.names import code_names
 from rustray._runtime.fingerprints.files.stamps import Paths, Use
-from rustray._runtime.fingerprints.values import values
+from rustray._runtime.fingerprints.values import needless, values
 from rustray._runtime.fingerprints.values.parts import PartHasher
 from rustray._runtime.fingerprints.values.plain_data import find_plain_data
 from rustray._runtime.fingerprints.values.texts import LONG_COLUMN
@@ -98,6 +98,65 @@ def test_the_sharing_of_lists_counts_in_a_block_and_across_blocks_and_variables(
     assert len(digests) == len(pairs)
 
 
+def adjacency(nodes: list[Any], degree: int) -> dict[object, dict[object, dict[str, int]]]:
+    """Both ends of an edge share its attributes, as in NetworkX."""
+    neighbours: dict[object, dict[object, dict[str, int]]] = {node: {} for node in nodes}
+    for at, node in enumerate(nodes):
+        for other in nodes[at + 1 : at + 1 + degree]:
+            neighbours[node][other] = neighbours[other][node] = {"weight": 1}
+    return neighbours
+
+
+def calls_during(function: Callable[[], object]) -> int:
+    events: list[str] = []
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        function()
+    finally:
+        sys.setprofile(None)
+    return events.count("call")
+
+
+@pytest.mark.parametrize(
+    ("nodes", "degree"),
+    [(range(11_000), 2), (range(600), 100), ([(x, y) for x in range(110) for y in range(100)], 2)],
+    ids=["sparse", "dense", "grid"],
+)
+def test_graphs_are_hashed_in_bulk_with_their_weights_and_their_sharing(nodes: Any, degree: int) -> None:
+    graph = adjacency(list(nodes), degree)
+    assert calls_during(lambda: hashed(graph)) < 5000
+    digest = hashed(graph).finish()
+    assert hashed(copy.deepcopy(graph)).finish() == digest
+    first, second = nodes[-2:]
+    graph[first][second]["weight"] = 2
+    assert hashed(graph).finish() != digest
+    graph[first][second] = {"weight": 1}
+    graph[second][first] = {"weight": 1}
+    assert hashed(graph).finish() != digest
+
+
+def test_keys_that_are_tuples_are_searched_like_values() -> None:
+    plain = find_plain_data([{("a.txt", 1): 0}])
+    assert plain is not None and "a.txt" in plain.strings
+    assert find_plain_data([{(1, object()): 0}]) is None
+
+
+def test_a_large_shared_list_is_not_hashed_for_each_record() -> None:
+    shared = list(range(100_000))
+    assert find_plain_data([{"shared": shared} for _ in range(100)]) is None
+
+
+def test_a_hash_ends_when_nobody_needs_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(needless, "ASK_S", 0.0)
+    for value in [[number] for number in range(9)], [[[]] for _ in range(2)]:
+        answers = [True, False, False]
+        with needless.giving_up_if(answers.pop):
+            hashed(value, block=3)
+            pytest.fail("The hash was finished.")
+        assert not answers
+        hashed(value, block=3)
+
+
 def test_dates_are_hashed_in_bulk_with_all_their_details() -> None:
     noon = datetime(2024, 5, 1, 12)
     zones = [None, UTC, timezone(timedelta(), "GMT"), ZoneInfo("UTC"), ZoneInfo("Europe/Paris")]
@@ -143,13 +202,8 @@ def test_names_in_single_records_are_found_without_a_call_for_each_record(
     rows: list[object] = [{"name": f"n{number}", "tags": []} for number in range(2 * LONG_COLUMN)]
     rows[7] = {"tags": [("value.txt", "MODE")]}
     rows[-1] = {"key.txt": 1}
-    events: list[str] = []
-    sys.setprofile(lambda _frame, event, _argument: events.append(event))
-    try:
-        hasher = hashed(rows)
-    finally:
-        sys.setprofile(None)
-    assert events.count("call") < len(rows)
+    assert calls_during(lambda: hashed(rows)) < len(rows)
+    hasher = hashed(rows)
     assert "the environment variable `MODE`" in hasher.parts
     (names,) = code_names(Paths(), [hasher.strings])
     assert set(names.files) == {(Use.PASSED, "value.txt"), (Use.PASSED, "key.txt")}
