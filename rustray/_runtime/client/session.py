@@ -17,8 +17,9 @@ from rustray._base import logs
 from rustray._base.errors import RustRayError, SessionError, error_packing
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages import Dispatcher
-from rustray._base.wire.messages.queries import MainValue, ReportUnread, SendProject
+from rustray._base.wire.messages.queries import HasContainers, MainValue, ReportUnread, SendProject
 from rustray._pickling import serialization
+from rustray._pickling.serialization.large_variables import notebook_has
 from rustray._runtime.client import clock, objects
 from rustray._runtime.client.actors import Actors
 from rustray._runtime.client.backend import Backend
@@ -83,6 +84,7 @@ class Session:
         self.questions = Dispatcher[[Callable[[object], None]]]()
         """Functions that answer other processes of the job (`Requests.ask_driver`). Each call has its own thread."""
         self.questions.on(MainValue, lambda query, answer: answer(self._pack_main_value(query.name)))
+        self.questions.on(HasContainers, lambda query, answer: answer(notebook_has(query.lengths)))
         self.questions.on(SendProject, lambda _query, answer: answer(None))
 
         link = self.link = NodeLink(backend.send)

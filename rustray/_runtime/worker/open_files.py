@@ -156,7 +156,7 @@ def _may_hold_file(copy: Copy) -> bool:
     unset = [variable for variable in copy.variables if variable.value is None or variable.value is ABSENT]
     loaded = {id(variable.reader()()) for variable in unset}
     sent = [copy.value, *(variable.value for variable in copy.variables)]
-    if _has_resource(sent, ignored=loaded.difference(map(id, sent))):
+    if _has_resource(sent, ignored=loaded.difference(map(id, sent)) | copy.builtin_ids):
         return True
     copy.is_large_data = time.thread_time() - began > SLOW_SEARCH_S
     return False
