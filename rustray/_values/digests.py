@@ -27,6 +27,7 @@ from rustray._values.entries import Entries, are_same, of_types
 
 _CONTAINERS = frozenset({list, tuple, dict, set, frozenset})
 _RECORD_ENTRIES = 16
+_RECORD_LEVELS = 3
 
 
 class _Hasher(DigestPickler):
@@ -115,14 +116,12 @@ class BuiltinDigest:
             parts = list(map(vars, parts))
         self._of_instances = list(self._read_instances())
         visited = {id(value)}
-        is_top = True
         while kinds := set(map(type, parts)) - PRIMITIVES:
             if not kinds <= _CONTAINERS:
                 raise ValueError("not built-in data")
             containers: list[Any] = [part for part in parts if type(part) in kinds]
-            # The search for repeated records costs more than it can save. The next level still ends each cycle.
-            are_records = is_top and max(map(len, containers)) <= _RECORD_ENTRIES
-            is_top = False
+            # The search for repeated records costs more than it can save. The deeper levels still end each cycle.
+            are_records = len(self._levels) <= _RECORD_LEVELS and max(map(len, containers)) <= _RECORD_ENTRIES
             self._levels.append(_entries_of(containers if are_records else _unvisited(containers, visited)))
             parts = self._levels[-1].entries
 
