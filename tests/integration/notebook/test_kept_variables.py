@@ -79,7 +79,7 @@ def test_the_change_of_a_refused_loop_does_not_reach_the_next_loop(notebook: Not
     notebook.run(f"def peek(): return {place}")
     before, name = run_loop(notebook, "peek()")
     notebook.run("def call(function): return function(1)")
-    shown = notebook.run("%%remote --map\nout = []\nfor x in range(2):\n    out.append(call(read))")
+    shown = notebook.run("%%remote --map\nout = []\nfor x in [0]:\n    out.append(call(read))")
     assert "The loop has changed" in shown.text["stderr"]
     after, other = run_loop(notebook, "peek()")
     assert after == before and other != name
@@ -169,3 +169,13 @@ def test_random_loops_run_again_on_the_same_worker(kernel: Notebook, seeds: rang
                 assert_equal_variables(found, plain, loop)
                 compared += 1
     assert compared >= len(seeds) / 2
+
+
+def test_the_objects_of_local_modules_keep_their_identity(notebook: Notebook, tmp_path: Path) -> None:
+    (tmp_path / "kept_lab.py").write_text("DEFAULTS = [1]\nEDITED = None\n")
+    notebook.run(f"import sys\nsys.path.append({str(tmp_path)!r})\nimport kept_lab")
+    value, name = run_loop(notebook, "[kept_lab.DEFAULTS, first is records['id0']]")
+    assert value == "[[1], True]" and name
+    for change, part in ("pass", "kept_lab.DEFAULTS"), ("kept_lab.EDITED = [2]", "kept_lab.EDITED"):
+        notebook.run(f"{change}\nrecords['last'] = {part}")
+        assert run_loop(notebook, f"records['last'] is {part}") == ("True", "")
