@@ -75,6 +75,7 @@ def load_copy(code: bytes, *, is_addition: bool, is_fresh: bool, cell: CodeType 
         kept.user = weakref.ref(copy)
         kept.used_at = time.monotonic()
         _kept = kept
+        return_free_memory()  # of the joined pickle, and of the memos
         if _tick not in session.on_tick:
             session.on_tick.append(_tick)
     return copy
