@@ -16,6 +16,8 @@ from tests.support.notebook import OPEN, Notebook
 SETUP = """
 import functools, math, types
 from tests.support.kept_variables import loading_name, shorten_idle_time, trace
+def size(container):  # the kernel itself would compute `len(records)`
+    return len(container)
 class Graph:
     def __init__(self):
         self.edges = {i: {i + 1: {"weight": 1}} for i in range(10_000)}
@@ -51,7 +53,7 @@ def run_loop(notebook: Notebook, expression: str, options: str = "", above: str 
 
 
 def test_unchanged_containers_are_loaded_once_and_stay_connected(notebook: Notebook) -> None:
-    expression = "[first is records['id0'], first['age'], records['id1']['age'] * scale, len(graph.edges)]"
+    expression = "[first is records['id0'], first['age'], records['id1']['age'] * scale, size(graph.edges)]"
     value, name = run_loop(notebook, expression)
     assert value == "[True, 0, 1, 10000]" and name
     notebook.run("scale = 5")
@@ -87,7 +89,7 @@ def test_the_change_of_a_refused_loop_does_not_reach_the_next_loop(notebook: Not
 
 def test_a_private_variable_is_not_kept_and_does_not_disturb_the_others(notebook: Notebook) -> None:
     notebook.run("scratch = [0] * 10_000")
-    loop = "[len(scratch), len(records)]", "--private scratch", "scratch.append(x)"
+    loop = "[size(scratch), size(records)]", "--private scratch", "scratch.append(x)"
     value, name = run_loop(notebook, *loop)
     assert value == "[10002, 10000]" and run_loop(notebook, *loop) == (value, name)
 
@@ -99,7 +101,7 @@ def test_a_change_after_the_last_guard_is_noticed(notebook: Notebook, tmp_path: 
     run_loop(notebook, f"x and clear_later(records, gate, {str(done)!r})")
     gate.open()
     eventually(done.exists)
-    assert run_loop(notebook, "len(records)")[0] == "10000"
+    assert run_loop(notebook, "size(records)")[0] == "10000"
 
 
 def test_other_objects_and_nans_arrive_as_before(notebook: Notebook) -> None:
@@ -108,7 +110,7 @@ def test_other_objects_and_nans_arrive_as_before(notebook: Notebook) -> None:
     value, name = run_loop(notebook, expression)
     assert value == "[True, True]" and name and run_loop(notebook, expression) == (value, name)
     notebook.run("gaps.append(boxes[0])")
-    assert run_loop(notebook, "[gaps[-1] is boxes[0], len(records)]") == ("[True, 10000]", "")
+    assert run_loop(notebook, "[gaps[-1] is boxes[0], size(records)]") == ("[True, 10000]", "")
 
 
 @pytest.mark.parametrize(
@@ -124,7 +126,7 @@ def test_other_objects_and_nans_arrive_as_before(notebook: Notebook) -> None:
 )
 def test_the_worker_frees_them(notebook: Notebook, tmp_path: Path, cell: str) -> None:
     freed = tmp_path / "freed"
-    run_loop(notebook, f"[len(records), trace({str(freed)!r})]")
+    run_loop(notebook, f"[size(records), trace({str(freed)!r})]")
     assert not freed.exists()
     assert not notebook.run(cell).error
     eventually(freed.exists)
@@ -133,7 +135,7 @@ def test_the_worker_frees_them(notebook: Notebook, tmp_path: Path, cell: str) ->
 def test_the_notebook_confirms_that_it_still_has_them(notebook: Notebook, tmp_path: Path) -> None:
     answers = tmp_path / "answers"
     notebook.run("from tests.support.kept_variables import log_answers")
-    expression = f"[len(records), len(graph.edges), log_answers({str(answers)!r})]"
+    expression = f"[size(records), size(graph.edges), log_answers({str(answers)!r})]"
     first = run_loop(notebook, expression)
     assert eventually(lambda: answers.exists() and answers.read_text()).startswith("True")
     assert run_loop(notebook, expression) == first
