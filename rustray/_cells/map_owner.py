@@ -101,6 +101,12 @@ class ServerOwner:
             state.download()
         return saved
 
+    def hold(self) -> None:
+        """Let the server save a quick, successful loop after all, because a later line of its cell has failed."""
+        if self._is_connected:
+            self._client.describe(self._id, NewHashes(holds=True))
+            self._client.settle(self._id, is_success=True, saves=False)
+
     def drop_results(self) -> None:
         """Let the server free the results, because this kernel has them."""
         if self._is_connected:

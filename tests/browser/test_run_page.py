@@ -139,3 +139,17 @@ def test_an_untrusted_notebook_shows_no_remains_of_a_plot(lab: Lab, page: Page) 
     output = page.locator(".jp-OutputArea-output")
     expect(output.get_by_text("saved")).to_be_visible()
     expect(output.get_by_text("energy")).to_be_hidden()
+
+
+def test_a_named_nest_has_one_card(lab: Lab, page: Page) -> None:
+    clusters.start("sweep", num_cpus=2)
+    (folder := lab.notebooks / "nest").mkdir()
+    nest = "%%remote --map x\nfor k in range(20):\n    rows = [energy(x) for x in (0, 1, 5)]\nprint('sum', sum(rows))"
+    write_notebook(folder / "nest.ipynb", SETUP, nest)
+    page.goto(lab.page("nest", "nest/nest.ipynb"))
+    kernel_is_ready(page)
+    run_cell(cell_with(page, "init --name"))
+    run_cell(cell := cell_with(page, "--map x"))
+    expect(cell).to_contain_text("sum 26")
+    expect(cell.get_by_text("20 executions, 60 iterations done")).to_have_count(1)
+    expect(cell.get_by_text("3 of 3 done")).to_have_count(1)

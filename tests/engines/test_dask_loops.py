@@ -11,7 +11,11 @@ import pytest
 
 from tests.engines.conftest import START_S
 from tests.support.loop_output import assert_figures_in_order
-from tests.support.loops import assert_loops_use_own_objects, assert_results_are_visible
+from tests.support.loops import (
+    assert_loops_use_own_objects,
+    assert_named_nest_resumes,
+    assert_results_are_visible,
+)
 from tests.support.notebook import Notebook
 
 
@@ -99,3 +103,11 @@ def test_a_large_sum_needs_little_memory_in_the_kernel(dask_address: str) -> Non
         peak_mib = int(notebook.run("tracemalloc.get_traced_memory()[1] >> 20").value or "")
         assert notebook.run("bool((total == sum(range(640))).all())").value == "True"
     assert peak_mib < 200  # of 1,220
+
+
+@pytest.mark.parametrize("threads", [1])
+def test_a_named_nest_resumes(client: Any) -> None:
+    address = client.scheduler.address.replace("tcp://", "dask://")
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(f"%load_ext rustray\n%rustray init {address}")
+        assert_named_nest_resumes(notebook)

@@ -14,7 +14,7 @@ import pytest
 from tests.launchers.conftest import require
 from tests.ssh.hosts import PIP_INSTALL, PYTHON, Hosts, LaptopNotebook
 from tests.support import ROOT, Gate, eventually, ticks
-from tests.support.loops import assert_loops_use_own_objects
+from tests.support.loops import assert_loops_use_own_objects, assert_named_nest_resumes
 from tests.support.notebook import Notebook
 from tests.support.random_cells import LOW_LIMIT, compare_day
 
@@ -154,6 +154,10 @@ def test_loops_use_the_notebooks_objects(notebook: LaptopNotebook) -> None:
 
 
 @pytest.mark.usefixtures("with_numpy")
+def test_a_named_nest_resumes_and_needs_the_laptop(notebook: LaptopNotebook) -> None:
+    assert assert_named_nest_resumes(notebook).card.count("while your computer sleeps") == 1
+
+
 def test_a_random_day(notebook: LaptopNotebook) -> None:
     notebook.ok(LOW_LIMIT)
     with contextlib.closing(Notebook()) as oracle:

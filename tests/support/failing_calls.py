@@ -16,14 +16,14 @@ from rustray._base.errors import MapError
 from rustray._runtime.fingerprints.files.events import unobserved
 from tests.support.loops import described, random_loop
 
-_SETUP = """
+SETUP = """
 import collections, math, numpy as np, pandas as pd
 from tests.support.failing_calls import visit
 x = y = ys = total = "mine"
 def solve(x):
     return math.sin(x) / 3 + x / 7
 """
-_RESULTS = "ys, pairs, seen, text, total, product, table, groups, counts, grid, bins, df, column, end"
+RESULTS = "ys, pairs, seen, text, total, product, table, groups, counts, grid, bins, df, column, end"
 
 
 def visit(name: str, place: str) -> None:
@@ -41,11 +41,11 @@ def _function(seed: int, folder: str) -> str:
     body = random_loop(seed).replace(
         first_line, f"    visit({Path(folder).name!r}, f'{{k}} {{i}}')\n    y = solve(x + k)\n", 1
     )
-    return "def run(k):\n" + textwrap.indent(f"{body}\nreturn {_RESULTS}", "    ")
+    return "def run(k):\n" + textwrap.indent(f"{body}\nreturn {RESULTS}", "    ")
 
 
 @contextlib.contextmanager
-def _failing_at(place: str) -> Iterator[None]:
+def failing_at(place: str) -> Iterator[None]:
     """Expect the planned error, or none for ""."""
     try:
         yield
@@ -59,7 +59,7 @@ def _failing_at(place: str) -> Iterator[None]:
 def _check(shell: Any, seed: int, folder: str) -> None:
     choice = random.Random(seed)
     plan, log = Path(folder, "plan"), Path(folder, "log")
-    source = _SETUP + _function(seed, folder)
+    source = SETUP + _function(seed, folder)
     exec(compile(source, shell.compile.cache(source), "exec", dont_inherit=True), shell.user_ns)
     cell = f"first = run(1)\nsecond = run(2)\nvisit({Path(folder).name!r}, 'end')"
     compared = "first", "second", "x", "y", "ys", "total"
@@ -75,7 +75,7 @@ def _check(shell: Any, seed: int, folder: str) -> None:
     for attempt, failure in enumerate([*failures, ""]):
         plan.write_text(failure)
         log.write_text("")
-        with contextlib.redirect_stderr(io.StringIO()) as notes, _failing_at(failure):
+        with contextlib.redirect_stderr(io.StringIO()) as notes, failing_at(failure):
             shell.run_cell_magic("remote", line + " --resume" * bool(attempt), cell)
         assert "runs in the notebook" not in notes.getvalue(), notes.getvalue()
         computed = {place.split()[0] for place in log.read_text().splitlines()}

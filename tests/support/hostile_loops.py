@@ -384,7 +384,7 @@ def _variables(cell: str, seed: int, *, with_tables: bool, is_plain: bool) -> di
         return described(notebook.space)
 
 
-def _is_documented(error: Exception) -> bool:
+def is_documented(error: Exception) -> bool:
     """Return whether an error explains a variable of an earlier iteration, or a `try` around an ordered line."""
     if isinstance(error, NameError):
         return with_user_names(EARLIER_ITERATION.format(error.name)) in str(error)
@@ -404,7 +404,7 @@ def outcome(seed: int, *, with_tables: bool, with_libraries: bool = False) -> st
     except OptionError:
         return "refused"
     except Exception as error:
-        if _is_documented(error):
+        if is_documented(error):
             return "raises"
         error.add_note(f"Seed {seed}:\n{cell}")
         raise
@@ -450,7 +450,7 @@ def function_and_cell(seed: int, notebook: LocalNotebook) -> tuple[str, str]:
     return f"def run({', '.join(arguments)}):\n{textwrap.indent(body, '    ')}", cell
 
 
-def outcome_in_function(seed: int) -> str:
+def outcome_in_function(seed: int, options: str = "") -> str:
     """Like `outcome`. The result is "in the notebook" if the values are equal, but no loop has run in parallel."""
     notebook = LocalNotebook(_SETUP + _OF_NOTEBOOK)
     function, cell = function_and_cell(seed, notebook)
@@ -464,11 +464,11 @@ def outcome_in_function(seed: int) -> str:
     notebook.define(function)
     try:
         with contextlib.redirect_stderr(io.StringIO()):
-            notebook.run_loop(cell)
+            notebook.run_loop(cell, options)
     except OptionError:
         return "refused"
     except Exception as error:
-        if _is_documented(error):
+        if is_documented(error):
             return "raises"
         error.add_note(f"Seed {seed}:\n{function}\n{cell}")
         raise

@@ -20,7 +20,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from rustray._base.errors import OptionError, TaskError
-from rustray._base.text.hidden_names import input_name, result_name, with_user_names
+from rustray._base.text.hidden_names import input_name, local_name, result_name, with_user_names
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.syntax import blocks_of, names_in, refusal
 from rustray._loops.worker.aliases import all_objects
@@ -31,11 +31,15 @@ _KINDS: dict[type, type] = {ast.ListComp: list, ast.SetComp: set, ast.DictComp: 
 
 
 class Comprehension(NamedTuple):
-    """The user's `expression`, the `loop` that replaces it, and the hidden variable for its `result`."""
+    """The user's `expression`, the `loop` that replaces it, and the hidden variable for its `result`.
+
+    `outer` has the variables of the comprehensions around it. The loop reads them under their hidden local names.
+    """
 
     expression: Expression
     loop: ast.For
     result: str
+    outer: tuple[str, ...] = ()
 
     @property
     def selection(self) -> str:
@@ -48,8 +52,8 @@ class Comprehension(NamedTuple):
         return ast.unparse(ast.ListComp(ast.Constant(...), [any_inputs, *rest]))[1:-1]
 
 
-def comprehensions_in(statement: ast.stmt) -> Iterator[Comprehension]:
-    """Yield the comprehensions that a statement evaluates at most once, outside of its blocks."""
+def comprehensions_in(statement: ast.stmt, *, with_inner: bool = False) -> Iterator[Comprehension]:
+    """Yield the comprehensions that a statement evaluates at most once outside of its blocks, and perhaps theirs."""
     target = ""
     evaluated: ast.AST = statement
     match statement:
@@ -59,8 +63,24 @@ def comprehensions_in(statement: ast.stmt) -> Iterator[Comprehension]:
             evaluated = head
         case _ if blocks_of(statement):
             return
-    for expression in _evaluated_once(evaluated):
-        yield _lower(expression, target)
+    yield from _lowered(evaluated, target, (), with_inner=with_inner)
+
+
+def _lowered(
+    node: ast.AST, target: str, outer: tuple[str, ...], *, with_inner: bool
+) -> Iterator[Comprehension]:
+    for expression in _evaluated_once(node):
+        yield _lower(expression, target, outer)
+        if not with_inner:
+            continue
+        variables = outer
+        for generator in expression.generators:
+            if variables is not outer:
+                yield from _lowered(generator.iter, target, variables, with_inner=True)
+            variables = tuple(dict.fromkeys([*variables, *(name.id for name in names_in(generator.target))]))
+        for item in ast.iter_child_nodes(expression):
+            if isinstance(item, ast.expr):
+                yield from _lowered(item, target, variables, with_inner=True)
 
 
 def _evaluated_once(node: ast.AST) -> Iterator[Expression]:
@@ -73,7 +93,7 @@ def _evaluated_once(node: ast.AST) -> Iterator[Expression]:
             yield from _evaluated_once(child)
 
 
-def _lower(expression: Expression, target: str) -> Comprehension:
+def _lower(expression: Expression, target: str, outer: tuple[str, ...]) -> Comprehension:
     kind = _KINDS[type(expression)]
     result = result_name(kind, target)
     inner = copy.deepcopy(expression)
@@ -86,10 +106,16 @@ def _lower(expression: Expression, target: str) -> Comprehension:
     variables = [name.id for name in names_in(loop.target)]
     for name in names_in(loop.target):
         name.id = input_name(name.id)
-    one_input = ast.Tuple([ast.Name(input_name(variable), ast.Load()) for variable in variables], ast.Load())
-    first.target = ast.Tuple([ast.Name(variable, ast.Store()) for variable in variables], ast.Store())
+    for name in names_in(loop.iter):
+        if name.id in outer:
+            name.id = local_name(name.id)
+    hidden = {**{name: local_name(name) for name in outer}, **{name: input_name(name) for name in variables}}
+    one_input = ast.Tuple([ast.Name(name, ast.Load()) for name in hidden.values()], ast.Load())
+    first.target = ast.Tuple([ast.Name(name, ast.Store()) for name in hidden], ast.Store())
     first.iter = ast.List([one_input], ast.Load())
-    return Comprehension(expression, ast.fix_missing_locations(ast.copy_location(loop, expression)), result)
+    return Comprehension(
+        expression, ast.fix_missing_locations(ast.copy_location(loop, expression)), result, outer
+    )
 
 
 def check_options(comprehension: Comprehension, options: RemoteOptions) -> None:
@@ -114,7 +140,7 @@ def collecting(comprehension: Comprehension, space: dict[str, Any]) -> Iterator[
     container = space[comprehension.result] = _KINDS[type(comprehension.expression)]()
     try:
         yield container
-        _check_closures(comprehension.expression, container)
+        _check_closures(comprehension, container)
     except BaseException as error:
         container.clear()  # the traceback keeps this frame
         if isinstance(error, OptionError) and not isinstance(error, TaskError):
@@ -127,9 +153,11 @@ def collecting(comprehension: Comprehension, space: dict[str, Any]) -> Iterator[
             space.pop(name, None)
 
 
-def _check_closures(expression: Expression, container: object) -> None:
+def _check_closures(comprehension: Comprehension, container: object) -> None:
     """In plain Python, all functions of `[lambda: x for x in xs]` share one `x`. Here each iteration has its own."""
+    expression = comprehension.expression
     own = {name.id for name in names_in(*(generator.target for generator in expression.generators))}
+    own.update(comprehension.outer)
     bodies = [node.body for node in ast.walk(expression) if isinstance(node, ast.Lambda)]
     captured = own.intersection(name.id for name in names_in(*bodies))
     if not captured:

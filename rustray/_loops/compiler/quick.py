@@ -9,9 +9,12 @@ from __future__ import annotations
 import ast
 import builtins
 import dis
-from collections.abc import Collection
+import math
+from collections.abc import Collection, Mapping
 from types import CodeType, FunctionType
+from typing import Any
 
+from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.carried_variables import carried_uses
 from rustray._integrations import package_of
 from rustray._loops.compiler import guesses
@@ -20,8 +23,11 @@ from rustray._loops.compiler.locate import Candidate, has_await
 from rustray._loops.compiler.scope import BodyScope, Variables
 from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of, write_of
 from rustray._pickling.serialization.global_names import with_inner
+from rustray._values.overlaps import is_array
 
 _CALLS = "CALL", "CALL_KW", "CALL_FUNCTION_EX"
+SMALL_NEST = 10_000
+"""A nest with up to this many rounds is small."""
 
 
 class Workload:
@@ -36,12 +42,30 @@ class Workload:
 
     def is_plainly_quick(self) -> bool:
         """Return whether the loop only prepares. Arithmetic may be slow in an inner loop, and as a matrix product."""
+        if self.is_small_copy():
+            return True
         inner_loops = sum(isinstance(node, ast.For | ast.While | ast.comprehension) for node in self._nodes)
         if self._candidate.comprehension:
             inner_loops -= 1  # it has only one input
         if inner_loops or has_await(self._body) or any(isinstance(node, ast.MatMult) for node in self._nodes):
             return False
         return all(map(self._is_quick, calls_in(*self._body)))
+
+    def is_small_copy(self) -> bool:
+        """Return whether this is a nest of short loops that only moves values, as in `grid[i, j] = flat[3 * i + j]`."""
+        loops = [node for node in [self._candidate.statement, *self._nodes] if isinstance(node, ast.For)]
+        rounds = math.prod(count_inputs(loop.iter, self._scope.notebook) or math.inf for loop in loops)
+        if len(loops) == 1 or rounds > SMALL_NEST:
+            return False
+        in_heads = set(top_level(loop.iter for loop in loops))
+        in_keys = set(top_level(node.slice for node in self._nodes if isinstance(node, ast.Subscript)))
+        appends = {node.value for node in self._nodes if isinstance(node, ast.Expr) and write_of(node)}
+        others = set(self._nodes) - in_heads - appends
+        if any(isinstance(node, ast.BinOp | ast.AugAssign) for node in others - in_keys):
+            return False
+        return not any(
+            isinstance(node, ast.Call | ast.While | ast.comprehension | ast.Await) for node in others
+        )
 
     def has_slow_call(self) -> bool:
         """Return whether the loop uses a function of the user that may be slow, or a call such as `fit`."""
@@ -97,6 +121,27 @@ class Workload:
             code = next(inner for inner in with_inner(module) if inner.co_name == definition.name)
         functions = {name for name, value in self._scope.notebook.items() if callable(value)}
         return _is_small(code, functions.union(self._candidate.definitions))
+
+
+def count_inputs(inputs: ast.expr, space: Mapping[str, object]) -> int | None:
+    """Return the number of inputs of a `for` line, or None if only running it could tell."""
+    match inputs:
+        case ast.List(items) | ast.Tuple(items):
+            return len(items)
+        case ast.Name(name):
+            value: Any = space.get(name)
+            if type(value) in (list, tuple, range, dict, set) or (is_array(value) and value.ndim):
+                return len(value)
+        case ast.Call(ast.Name("range"), [ast.Constant(int(count))]):
+            return count
+        case ast.Call(ast.Name("range"), [ast.Name(name)]):
+            number = space.get(name)
+            return number if isinstance(number, int) else None
+        case ast.Call(ast.Name("range"), [ast.Call(ast.Name("len"), [inner])]) | ast.Call(
+            ast.Name("enumerate" | "tqdm"), [inner, *_]
+        ):
+            return count_inputs(inner, space)
+    return None
 
 
 def _draws_one_number(call: ast.Call) -> bool:

@@ -57,6 +57,14 @@ def replaced(node: Any, replacements: Iterable[tuple[object, object]]) -> Any:
     return copy.deepcopy(node, {id(old): new for old, new in replacements})
 
 
+def expression_at(place: ast.AST, source: str) -> ast.expr:
+    """Return a new expression that a traceback shows as the node `place`."""
+    expression = ast.parse(source, mode="eval").body
+    for node in ast.walk(expression):
+        ast.copy_location(node, place)
+    return expression
+
+
 def head_of(statement: ast.stmt) -> ast.stmt:
     """Return the statement with empty blocks."""
     if blocks := blocks_of(statement):

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Coroutine, Iterator
 from typing import Any
 
-from rustray._loops.compiler.locate import awaits_in_kernel
+from rustray._loops.compiler.locate import has_await
 
 
 def run_to_end(cell: Coroutine[Any, None, object]) -> object:
@@ -33,7 +33,7 @@ def run_to_end(cell: Coroutine[Any, None, object]) -> object:
 @contextlib.contextmanager
 def interruptible(statements: list[ast.stmt]) -> Iterator[None]:
     """Let the stop button end a loop. Otherwise ipykernel stops an awaited cell only at its next `await`."""
-    if threading.current_thread() is not threading.main_thread() or not awaits_in_kernel(statements):
+    if threading.current_thread() is not threading.main_thread() or not has_await(statements):
         yield
         return
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Callable
 from typing import Any
 
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.wire.messages.queries import GetResources
+from rustray._loops.compiler.names import BetterName
 from rustray._loops.kernel.feeder import LoopFeeder
+from rustray._loops.kernel.held_runs import HeldRuns
 from rustray._loops.kernel.idle_cpus import IdleCpus
 from rustray._loops.kernel.seeds import NotebookSeeds
 from rustray._loops.kernel.short_iterations import SLOW_INPUTS, TOO_SHORT, LoopTimes, are_inputs_slow
@@ -19,8 +22,12 @@ from rustray._maps.records import Advice, Origin, Status
 from rustray._runtime.client.session import Session
 
 
+def count_cpus(session: Session) -> float:
+    return session.requests.query(GetResources()).total.get("CPU", 0)
+
+
 class LoopRun(MapRun):
-    """The run of a plain loop. `has_inner_loop` means that the workers' code contains a `for` statement.
+    """The run of a plain loop. For `inner_name`, see `Execution`.
 
     Attributes
     ----------
@@ -34,14 +41,21 @@ class LoopRun(MapRun):
     write_early: Callable[[], bool] | None = None
 
     def __init__(
-        self, session: Session, spec: RunSpec, site: OwnerSite, *, has_inner_loop: bool = False, **card: Any
+        self,
+        session: Session,
+        spec: RunSpec,
+        site: OwnerSite,
+        *,
+        inner_name: Callable[[], BetterName | None],
+        held: HeldRuns | None = None,
+        **card: Any,
     ) -> None:
         super().__init__(session, spec, site, **card)
+        self._held = held
+        # The thread of a background loop must not look at the variables of other cells.
+        inner_name = inner_name if self._block else lambda: None
         self._idle_cpus = IdleCpus(
-            self.state,
-            self._options,
-            lambda: session.requests.query(GetResources()).total.get("CPU", 0),
-            has_inner_loop=has_inner_loop,
+            self.state, self._options, functools.partial(count_cpus, session), inner_name
         )
         if isinstance(seeds := spec.work.global_seeds, NotebookSeeds):
             seeds.begin(self.state, is_blocking=self._block)
@@ -98,6 +112,11 @@ class LoopRun(MapRun):
         super()._stop_after(error)
         if self.write_early and not isinstance(error, OptionError | ResumeError):
             self.write_early()
+
+    def _drop_results(self) -> None:
+        held, self._held = self._held, None
+        if held is None or not held.add(self.state, self._owner):
+            super()._drop_results()
 
     def _end(self, problem: BaseException | None) -> None:
         self.write_early = None  # it keeps variables alive, and a traceback may keep this object

@@ -13,6 +13,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.model.options import TaskOptions
+from rustray._base.model.runs import CellPart
 from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.duplicates import DuplicateRunError
@@ -25,15 +26,16 @@ from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.options import RemoteOptions
 from rustray._cells.worker_cell import compiled
 from rustray._integrations.ipykernel import kernel_shell
-from rustray._loops.kernel.call_card import CellCards
-from rustray._loops.kernel.calls import run_cell
+from rustray._loops.kernel.cell_card import CellCards
+from rustray._loops.kernel.cell_driver import CellDriver
 from rustray._loops.kernel.cpu_share import with_cpu_share
-from rustray._loops.kernel.earlier_calls import EarlierCalls
 from rustray._loops.kernel.early_writes import EarlyWrites
 from rustray._loops.kernel.ending import ending_cell, raise_refusal, write_last_values
+from rustray._loops.kernel.executions import Execution
 from rustray._loops.kernel.handles import advising_on_handles
-from rustray._loops.kernel.loop_cell import Call, CellElements, LoopCell
-from rustray._loops.kernel.loop_run import LoopRun
+from rustray._loops.kernel.held_runs import HeldRuns
+from rustray._loops.kernel.loop_cell import CellElements, LoopCell
+from rustray._loops.kernel.loop_run import LoopRun, count_cpus
 from rustray._loops.kernel.output import output_in_order
 from rustray._loops.kernel.replay import Replay
 from rustray._loops.kernel.second_run import keeps_items
@@ -48,81 +50,76 @@ from rustray._maps.driver.options import MapOptions
 from rustray._maps.driver.run import background_maps
 from rustray._maps.driver.spec import Work
 from rustray._maps.loops.kind import LoopKind
-from rustray._maps.random_numbers import Repeat, RepeatedElement
-from rustray._maps.records import Layout, Status
+from rustray._maps.records import Advice, Layout, Status
 from rustray._maps.results import MapResults
 from rustray._maps.state import MapState
 from rustray._maps.worker.shared import Build
-from rustray._runtime.client.session import Session
+from rustray._runtime.client.session import Session, current
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
+NEEDS_KERNEL = "This cell needs the notebook between its loops, so it pauses while your computer sleeps."
+
 
 async def run_loop_cell(
-    shell: InteractiveShell,
-    session: Session,
-    code: CellCode,
-    options: RemoteOptions,
-    *,
-    name: str,
-    file: str,
-    repeat: Repeat,
-    repeated: RepeatedElement | None,
+    shell: InteractiveShell, session: Session, code: CellCode, options: RemoteOptions, *, name: str, file: str
 ) -> object:
-    """Run a cell with `--map`. For `repeat` and `repeated`, see `RunSpec`."""
+    """Run a cell with `--map`, and return the value of its last line."""
     all_seeds = [NotebookSeeds(kernel_history, cell_id(shell) or code.source)]
     resume = options.map_options.get("resume", False)
     cards = CellCards()
-    earlier = EarlierCalls(
-        session, shell.user_ns, options.name or cell_id(shell) or _source_name(code.source)
+    held = HeldRuns(
+        session, shell.user_ns, options, options.name or cell_id(shell) or _source_name(code.source)
     )
 
     def run_iterations(elements: CellElements) -> LastPrivate | None:
-        call = elements.call or Call("", 0, name, options, repeat, repeated)
+        execution = elements.execution
+        assert execution
         note_settings(shell, elements.code)
         note_mlflow_run(elements.code, shell.user_ns)
-        note_pyro_parameters(elements.code, shell.user_ns, call.run)
-        start = functools.partial(_new_run, shell, session, call, source=code.source, cards=cards)
-        if call.repeated is not None:
-            _repeat_iteration(start, elements)
+        note_pyro_parameters(elements.code, shell.user_ns, name)
+        start = functools.partial(_new_run, shell, execution, name=name, source=code.source)
+        if execution.repeated is not None:  # the user may have connected to another cluster since
+            _repeat_iteration(
+                functools.partial(start, session=current(), cards=CellCards(), held=None), elements
+            )
             return None
         seeds = all_seeds[-1]
         if "seed" not in options.given:
             elements = elements._replace(seeds=seeds)
-        recording = earlier.recording(call, elements.replay) if call.function else contextlib.nullcontext()
-        with advising_on_handles(), seeds.advancing(), recording:
-            results = run_map(shell, start, call.run, elements, call.options)
-        if call.function:
-            earlier.run_ids.append(results._state.run_id)
+        start = functools.partial(start, session=session, cards=cards, held=held)
+        with advising_on_handles(), seeds.advancing(), held.recording(execution, elements.replay):
+            results = run_map(shell, start, name, elements, execution)
+        if options.loop_names and (problem := cards.lack_of_gain(lambda: count_cpus(session))):
+            line = driver.line_without(execution.site)
+            results._state.note(Advice(f"{problem} Without this name, write {line}" if line else problem))
+        if execution.identity:
             all_seeds.append(seeds.for_next_loop())
             if resume:
                 all_seeds[-1].watch_cell()
         return None if options.background else results._state.take_lastprivate()
 
-    loop = LoopCell(
-        shell,
-        code,
-        options,
-        name=name,
-        file=file,
-        local_file=_local_file(shell, code.source),
-        run_map=run_iterations,
-        is_on_server=bool(session.info.get("on_gateway")),
+    driver = CellDriver(
+        LoopCell(
+            shell,
+            code,
+            options,
+            name=name,
+            file=file,
+            local_file=_local_file(shell, code.source),
+            run_map=run_iterations,
+            is_on_server=bool(session.info.get("on_gateway")),
+        )
     )
-    if repeated is not None:
-        loop.repeat(repeated)
-        return None
-    earlier.begin(resume)
-    if resume:
-        all_seeds[0].watch_cell()
-    try:
-        value = await run_cell(loop)
-    finally:
-        for seeds in reversed(all_seeds):
-            seeds.end_cell()
-    earlier.note_success()
-    return value
+    with held.running_cell(code, driver.chosen, may_hold=driver.may_fail_later), contextlib.closing(cards):
+        if resume:
+            all_seeds[0].watch_cell()
+        try:
+            return await driver.run()
+        finally:
+            for seeds in reversed(all_seeds):
+                seeds.end_cell()
 
 
 def _results(state: MapState, column: int, options: RemoteOptions) -> MapResults[Any]:
@@ -169,10 +166,15 @@ def _starting(
 
 
 def _work(
-    shell: InteractiveShell, cell: Cell, call: Call, kind: Build, map_options: MapOptions, source: str
+    shell: InteractiveShell,
+    cell: Cell,
+    execution: Execution,
+    kind: Build,
+    map_options: MapOptions,
+    source: str,
 ) -> Work:
     """Describe the loop under the names by which the cache and resume find it. Its number changes with each run."""
-    options = call.options
+    options = execution.options
     if options.name is not None:
         work = cell.work(options.name, kind, map_options, is_named=True)
         subject = work.subject
@@ -181,8 +183,9 @@ def _work(
         source_name = "" if id else _source_name(source)
         work = cell.work(cell.name if options.wanted else id or source_name, kind, map_options)
         subject = dataclasses.replace(work.subject, cell_id=id, source_name=source_name)
-    if call.function:  # the cache compares no names
-        subject = dataclasses.replace(subject, call=call.key, values={**subject.values, "the call": call.key})
+    if identity := execution.identity:  # the cache compares no names
+        values = {**subject.values, "the execution": identity}
+        subject = dataclasses.replace(subject, execution=identity, values=values)
     return dataclasses.replace(work, subject=dataclasses.replace(subject, is_loop=True))
 
 
@@ -201,15 +204,17 @@ def _may_differ(variable: str, options: MapOptions) -> bool:
 
 def _new_run(
     shell: InteractiveShell,
-    session: Session,
-    call: Call,
+    execution: Execution,
     elements: CellElements,
     *,
+    session: Session,
+    name: str,
     source: str,
     cards: CellCards,
+    held: HeldRuns | None,
 ) -> LoopRun:
     """Check the options, get the inputs, and take the snapshot. `source` is that of the cell with the magic."""
-    name, options, repeated = call.run, call.options, call.repeated
+    options, repeated = execution.options, execution.repeated
     cell = Cell(elements.code, name, elements.input, elements.line, elements.description)
     given = {**options.map_options, "block": cell.input.is_blocking}
     if "depends_on" in given:
@@ -241,12 +246,15 @@ def _new_run(
     if map_options.block and not is_async and "num_cpus" not in options.task_options:
         task_options = with_cpu_share(session, task_options, inputs.expected)
     cell_class = AsyncMappedCell if is_async else MappedCell
-    work = _work(shell, cell, call, cell_class, map_options, source)
+    work = _work(shell, cell, execution, cell_class, map_options, source)
     identity = elements.replay.identity = work.subject.identity
-    if map_options.resume:
+    writes = replay.planned(shell.user_ns)
+    if held and execution.identity:  # the earlier executions have filled the lists that the cell creates
+        writes = writes._replace(lists={key: writes.lists[key] for key in held.older(writes.lists, replay)})
+    elif map_options.resume:
         sources = replay.inputs.sources if replay.inputs else ()
         waiting_table(shell.user_ns).replays.check_resume(identity, {*replay.plan.growing, *sources})
-    work = dataclasses.replace(work, writes=elements.replay.planned(shell.user_ns))
+    work = dataclasses.replace(work, writes=writes)
     if elements.seeds:
         elements.seeds.choose(identity, cell.input, has_await=is_async)
         work = dataclasses.replace(work, global_seeds=elements.seeds)
@@ -255,9 +263,12 @@ def _new_run(
         cell.loop,
         elements.body.collected,
         elements.created,
-        call.function,
+        execution.site.function_name,
         has_only_writes=len(outputs) == 1,
         keeps_items=keeps_items(shell.user_ns, elements.body.collected, replay.plan.write_lines),
+        is_held=execution.is_held and held is not None,
+        part=cards.next_part() if execution.identity else CellPart(),
+        outer=execution.outer,
     )
     layout = Layout(
         name,
@@ -269,7 +280,6 @@ def _new_run(
         code=cell.input.source,
         kind=kind,
     )
-    has_inner_loop = any(isinstance(node, ast.For) for node in ast.walk(elements.code.tree))
     return new_run(
         session,
         work,
@@ -278,9 +288,9 @@ def _new_run(
         options=task_options,
         map_options=map_options,
         is_async=is_async,
-        repeat=call.repeat,
+        repeat=execution.repeat,
         repeated=repeated,
-        run_class=functools.partial(LoopRun, has_inner_loop=has_inner_loop),
+        run_class=functools.partial(LoopRun, inner_name=execution.inner_name, held=held),
         starting=functools.partial(_starting, shell, session, is_blocking=map_options.block, cards=cards),
     )
 
@@ -324,9 +334,10 @@ def run_map(
     start: Callable[[CellElements], LoopRun],
     name: str,
     elements: CellElements,
-    options: RemoteOptions,
+    execution: Execution,
 ) -> MapResults[Any]:
     """Run the map, replay its writes, assign the variables of `-o`, and return the values of the elements."""
+    options = execution.options
     wanted = options.wanted
     block = not options.background
     replays = waiting_table(shell.user_ns).replays
@@ -339,6 +350,8 @@ def run_map(
     state = run.state
     for note in elements.notes:
         state.note(note)
+    if execution.identity and elements.replay.is_on_server:
+        state.note(NEEDS_KERNEL)
     replay = elements.replay
     _add_replay(replays, state, replay, options)
     early = EarlyWrites(state, replay, shell.user_ns)
@@ -348,7 +361,8 @@ def run_map(
             run.run(functools.partial(write_last_values, state, early, shell.user_ns))
     finally:
         results = _results(state, 0, options)
-        if options.name is not None or not (block and state.is_success):
+        is_named = options.name is not None and not execution.identity  # a part must not look like the whole
+        if is_named or not (block and state.is_success):
             named_cells(shell.user_ns)[name] = results
             if block and not wanted and options.name is None:
                 named_cells(shell.user_ns).note_unnamed_failure(name)

@@ -7,22 +7,24 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import functools
 import sys
-import textwrap
 import threading
 import time
 import traceback
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 
 from rustray._base.text import short_duration
+from rustray._cells.code.assigned_names import top_level
 from rustray._integrations.ipykernel import kernel_shell
-from rustray._loops.compiler.locate import Loop, find_candidates, for_line
+from rustray._loops.compiler.names import BetterName
 from rustray._loops.compiler.no_loop import library_loop_advice
+from rustray._loops.compiler.sites import CellSites
 from rustray._runtime.console import cells
 
 SLOW_S = 5.0
 SAMPLE_S = 0.2
-MAX_LINE_CHARS = 60
 
 
 class LineTimes:
@@ -34,7 +36,7 @@ class LineTimes:
     def __init__(self, subject: str, explain: Callable[[int], str]) -> None:
         self._subject = subject
         self._explain = explain
-        self._seconds: dict[str, float] = {}
+        self._seconds: dict[int, float] = defaultdict(float)
         self._reported: set[str] = set()
         self._since = 0.0
         self._line = 0
@@ -49,12 +51,16 @@ class LineTimes:
     def sample(self, now: float, line: int, parallel_s: float) -> str:
         """Give the time since the last call to `line`, or for 0 to the line before. Return a new note, or ""."""
         self._line = line or self._line
-        explanation = self._explain(self._line)
-        self._seconds[explanation] = self._seconds.get(explanation, 0.0) + now - self._since
+        self._seconds[self._line] += now - self._since
         self._since = now
         total = self.total_s
-        slowest = max(self._seconds, key=self._seconds.__getitem__)
-        if total < SLOW_S or total <= parallel_s or slowest in self._reported:
+        if total < SLOW_S or total <= parallel_s:
+            return ""
+        by_explanation: dict[str, float] = defaultdict(float)
+        for number, seconds in self._seconds.items():
+            by_explanation[self._explain(number)] += seconds
+        slowest = max(by_explanation, key=by_explanation.__getitem__)
+        if slowest in self._reported:
             return ""
         self._reported.add(slowest)
         duration = short_duration(total)
@@ -101,26 +107,30 @@ def _running_line(thread: int, file: str) -> int:
     return 0
 
 
-def other_lines(statements: list[ast.stmt], loop: Loop, space: Mapping[str, object]) -> LineTimes:
-    """Return the measurement for the lines above and below the parallel `loop` of a cell."""
-    advice: dict[int, str] = {}
-    for candidate in find_candidates(statements):
-        other = candidate.statement
-        if (other.lineno, other.col_offset) == (loop.statement.lineno, loop.statement.col_offset):
-            continue
-        head = textwrap.shorten(for_line(other), MAX_LINE_CHARS, placeholder="…")
-        for line in range(other.lineno, (other.end_lineno or 0) + 1):
-            advice.setdefault(
-                line,
-                f"The slowest part is `{head}` in line {other.lineno}. To run this loop in parallel, give it a cell "
-                "of its own, with %%remote --map.",
-            )
-    for statement in statements:
-        if of_library := library_loop_advice([statement], space):
-            for line in range(statement.lineno, (statement.end_lineno or 0) + 1):
-                advice.setdefault(line, f"The slow {of_library}")
-    otherwise = f"Only the loop in line {loop.statement.lineno} runs in the workers."
-    return LineTimes("Other lines of this cell", lambda line: advice.get(line, otherwise))
+def other_lines(
+    statements: list[ast.stmt],
+    chosen: CellSites,
+    space: Mapping[str, object],
+    name_for: Callable[[list[ast.stmt]], BetterName | None],
+) -> LineTimes:
+    """Return the measurement for the lines of a cell that are outside of its sites."""
+    with_sites = {node for site in chosen.sites for node in (site.loop.node, *site.loop.blocks)}
+
+    def explain(line: int) -> str:
+        for node in top_level(statements):
+            if (
+                isinstance(node, ast.stmt)
+                and node not in with_sites
+                and node.lineno <= line <= (node.end_lineno or 0)
+            ):
+                if better := name_for([node]):
+                    return f"The slowest part begins in line {node.lineno}. {better.advice}"
+                if of_library := library_loop_advice([node], space):
+                    return f"The slow {of_library}"
+                return f"The slowest part begins in line {node.lineno}."
+        return ""
+
+    return LineTimes("Other lines of this cell", functools.cache(explain))
 
 
 def ordered_lines(advice: Mapping[int, str]) -> LineTimes:

@@ -25,7 +25,7 @@ from rustray._runtime.client.program_identity import PROCESS_ID, this_program
 from rustray._runtime.client.scheduling_classes import ClassEnvironment
 from rustray._runtime.client.session import Session
 from rustray._runtime.fingerprints.values.fingerprints import Subject
-from rustray._storage.durable.runs import RunStore, series_of
+from rustray._storage.durable.runs import RunStore, series_of, series_of_part
 
 
 class SavedValues(Protocol):
@@ -138,7 +138,10 @@ def _destination(work: Work, *, is_on_server: bool) -> Destination:
     store = None
     if not is_on_server:
         store = RunStore.here()
-    return Destination(store, series_of(this_program().id, work.subject.identity), notebook_id(), PROCESS_ID)
+    series = series_of(this_program().id, work.subject.cell)
+    if work.subject.execution:
+        series = series_of_part(series, work.subject.execution)
+    return Destination(store, series, notebook_id(), PROCESS_ID)
 
 
 def _subject(spec: RunSpec) -> Subject:

@@ -151,6 +151,8 @@ class NewHashes:
         None, unless the map continues a script that has died. Then the ids of the runs whose values it has all taken.
     saves_now
         Whether the driver has received SIGTERM, so that the owner must save all finished values at once.
+    holds
+        Whether the cell of this successful loop has failed, so that the owner must save and hold the run.
     """
 
     identity: Identity | None = None
@@ -159,6 +161,7 @@ class NewHashes:
     continued: Mapping[bytes, Continued] = field(default_factory=dict)
     exhausted: Collection[str] | None = None
     saves_now: bool = False
+    holds: bool = False
 
 
 class WatchedFiles(NamedTuple):

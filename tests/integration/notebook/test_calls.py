@@ -32,11 +32,11 @@ def value_of(notebook: Notebook, code: str) -> Any:
 
 
 @pytest.mark.parametrize("option", ["", "--seed 1", "--cache"])
-def test_each_call_has_its_line_and_its_random_numbers(notebook: Notebook, option: str) -> None:
+def test_each_call_has_its_own_random_numbers(notebook: Notebook, option: str) -> None:
     value_of(notebook, SCAN)
     cell = f"%%remote --map {option}\nnp.random.seed(0)\na = scan([1, 2])\nb = scan([1, 2])\na + b"
     shown = notebook.run(cell)
-    assert not shown.error and shown.card.count("(scan): ") == 2, shown
+    assert not shown.error and "in `scan`: 2 executions, 4 iterations done" in shown.card, shown
     values, pids, draws, steps = zip(*ast.literal_eval(shown.value or ""), strict=True)
     assert values == (1, 2, 1, 2) and set(steps) == {"mine"} and len(set(draws)) == 4
     assert value_of(notebook, "os.getpid()") not in pids
@@ -66,7 +66,7 @@ def test_a_cell_may_define_its_function_and_await(notebook: Notebook) -> None:
 def test_resume_reuses_the_unchanged_calls(notebook: Notebook, seed: str, tmp_path: Path) -> None:
     def run(option: str, offset: int = 0, last: str = "typo") -> Shown:
         line = f"%%remote --map --name {tmp_path.name} {option}"
-        return notebook.run(f"{line}\na = scan([1, 2], {offset})\nb = scan([1, 2])\n{last}")
+        return notebook.run(f"{line}\na = scan([1, 2], {offset})\nb = scan([1, 2], 1)\n{last}")
 
     value_of(notebook, f"{SCAN}\n{seed}")
     assert run("").kind == "NameError"
@@ -80,7 +80,7 @@ def test_resume_reuses_the_unchanged_calls(notebook: Notebook, seed: str, tmp_pa
     value_of(notebook, SCAN.replace("* x,", "* -x,"))
     assert not run("--resume", last="").error
     a, b = value_of(notebook, "a, b")
-    assert [row[0] for row in a + b] == [-1, -2, -1, -2] and len({row[2] for row in a + b}) == 4
+    assert [row[0] for row in a + b] == [-1, -2, -2, -3] and len({row[2] for row in a + b}) == 4
     # After the success of the cell, the next run is a new experiment.
     assert not run("--resume", last="").error
     assert {row[2] for row in a + b}.isdisjoint(row[2] for row in value_of(notebook, "a + b"))

@@ -61,8 +61,8 @@ def test_a_call_with_n_jobs_gets_the_backend(notebook: Notebook) -> None:
 @pytest.mark.parametrize(
     ("cell", "note"),
     [
-        ("wait()\nfor x in [1]: solve(x)", "Only the loop in line 3"),
-        ("for x in [1]: solve(x)\nfor t in [1]:\n    wait()", "`for t in [1]` in line 3"),
+        ("wait()\nfor x in [1]: solve(x)", "The slowest part begins in line 2."),
+        ("for x in [1]: solve(x)\nfor t in [1]:\n    wait()", "in parallel, write `%%remote --map x t`"),
         (
             "ys = []\nfor x in [1]:\n    ys.append(solve(x))\n    gate.wait()",
             f"The slowest is line 5. {private_advice(['gate'])}",

@@ -69,9 +69,9 @@ def test_a_loop_that_leaves_its_share_unused_gets_a_note(wide: Notebook) -> None
     wide.run(
         "from unittest import mock\nmock.patch('rustray._loops.kernel.idle_cpus.LONG_ITERATION_S', 0).start()"
     )
-    card = wide.run("%%remote --map\nfor a in [1]:\n    for b in [0.1]:\n        time.sleep(b)").card
+    card = wide.run("%%remote --map\nfor a in [0.1]:\n    time.sleep(a)").card
     wide.run("mock.patch.stopall()")
-    assert "1 input for 4 CPUs" in card and "itertools.product" in card
+    assert "1 input for 4 CPUs" in card and "more inputs" in card
 
 
 def test_the_processes_of_joblib_divide_the_cpus_of_a_cell(wide: Notebook) -> None:

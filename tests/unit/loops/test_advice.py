@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import multiprocessing
 import threading
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,10 +13,11 @@ from rustray._base.errors import OptionError, SerializationError
 from rustray._base.model.options import TaskOptions
 from rustray._base.model.runs import RunUsage
 from rustray._cells.kernel.cell_inputs import names_in_inputs
+from rustray._loops.compiler.names import BetterName
 from rustray._loops.kernel.handles import advising_on_handles
 from rustray._loops.kernel.idle_cpus import IdleCpus
 from rustray._maps.loops.kind import LoopKind
-from rustray._maps.records import Layout, Report
+from rustray._maps.records import Layout, Report, RunningElement
 from rustray._maps.state import MapState
 from rustray._pickling.serialization import serialize
 
@@ -24,13 +26,13 @@ def notes_for(
     inputs: int | None = 3,
     seconds: float = 60,
     *,
-    has_inner_loop: bool = False,
+    better: BetterName | None = None,
     used_share: float = 1.0,
     **options: object,
 ) -> list[str]:
     state = MapState(Layout("sweep", inputs, kind=LoopKind("for x in xs")), started=0.0)
     state.recent_s.append(seconds)
-    idle = IdleCpus(state, TaskOptions.build(options), count_cpus=lambda: 8, has_inner_loop=has_inner_loop)
+    idle = IdleCpus(state, TaskOptions.build(options), lambda: 8, lambda: better)
     state.add_report(Report(usage=RunUsage(cpu_seconds=used_share, reserved_seconds=1.0)))
     idle.check()
     return state.notes
@@ -38,9 +40,34 @@ def notes_for(
 
 def test_a_long_loop_with_few_inputs_gets_advice() -> None:
     (note,) = notes_for()
-    assert "3 inputs for 8 CPUs" in note and "--num-cpus" in note and "itertools.product" not in note
-    (note,) = notes_for(inputs=4, seconds=6, has_inner_loop=True)
-    assert "itertools.product" in note
+    assert "3 inputs for 8 CPUs" in note and "--num-cpus" in note
+    assert notes_for(inputs=4, seconds=6, better=BetterName("a name", None)) == []
+
+
+@pytest.mark.parametrize(
+    ("inputs", "done", "work_s", "idle_s", "inner", "advises"),
+    [
+        (1, 0, 0, 11, 32, True),
+        (3, 2, 6, 11, 24, True),
+        (3, 0, 0, 11, None, True),
+        (3, 2, 6, 9, 24, False),
+        (5, 0, 0, 11, 24, False),
+        (3, 0, 0, 11, 4, False),
+        (100, 99, 6000, 11, 24, False),
+    ],
+)
+def test_idle_cpus_get_a_name_only_if_it_predicts_a_gain(
+    *, inputs: int, done: int, work_s: float, idle_s: float, inner: int | None, advises: bool
+) -> None:
+    began_s = max(6, work_s / 8) if done else 0
+    state: Any = SimpleNamespace(total=inputs, done=done, errors={}, recent_s=[1.0] * done, notes=[])
+    state.note = state.notes.append
+    idle = IdleCpus(state, TaskOptions(), lambda: 8, lambda: BetterName("a name", inner))
+    for seconds in 0.1, idle_s:
+        state.elapsed_s = began_s + seconds
+        state.report = Report(running=[RunningElement(0, seconds, "")], usage=RunUsage(work_s=work_s))
+        idle.check()
+    assert bool(state.notes) == advises
 
 
 def test_a_loop_that_does_not_use_its_share_gets_advice() -> None:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import ast
+import functools
 
 import pytest
 
 from rustray._base.model.runs import RunUsage
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.locate import find_candidates, read_loop
+from rustray._loops.compiler.names import better_name
+from rustray._loops.compiler.scope import Variables
+from rustray._loops.compiler.sites import CellSites, Site
 from rustray._loops.kernel.missing_map import ADVICE, MissingMap
 from rustray._loops.kernel.slow_lines import other_lines
 
@@ -19,7 +23,9 @@ CELL = "data = load()\nfor x in xs: f(x)\nfor t in ts:\n    g(t)\nys = [g(y) for
 def notes_for(portions: list[tuple[int, float]], parallel_s: float = 0) -> list[str]:
     """Each portion has a line and its seconds. Much time passes between them."""
     statements = ast.parse(CELL).body
-    times = other_lines(statements, read_loop(statements, find_candidates(statements)[0], OPTIONS), space={})
+    site = Site(read_loop(statements, find_candidates(statements)[0], OPTIONS))
+    name_for = functools.partial(better_name, statements, OPTIONS, Variables({}, {}), kept=[site])
+    times = other_lines(statements, CellSites([site]), {}, name_for)
     notes = []
     for position, (line, seconds) in enumerate(portions):
         times.begin(1000 * position)
@@ -30,10 +36,10 @@ def notes_for(portions: list[tuple[int, float]], parallel_s: float = 0) -> list[
 @pytest.mark.parametrize(
     ("portions", "text"),
     [
-        ([(3, 1), (4, 2)] * 9, "`for t in ts` in line 3"),
+        ([(3, 1), (4, 2)] * 9, "line 3. To run each loop over `t` in parallel, write `%%remote --map x t`"),
         ([(6, 6)], "line 6 calls `apply`"),
-        ([(5, 6)], "`for y in data` in line 5"),
-        ([(1, 4.9), (4, 0.2)], "Only the loop in line 2"),
+        ([(5, 6)], "`%%remote --map x y`"),
+        ([(1, 4.9), (4, 0.2)], "begins in line 1."),
     ],
 )
 def test_the_slowest_part_is_named_once(portions: list[tuple[int, float]], text: str) -> None:

@@ -80,8 +80,8 @@ class Subject:
         The user's options of these names.
     is_loop
         Whether it is a plain loop, whose inputs get quicker keys. The keys of maps must stay as they are.
-    call
-        For a loop in a function, which of its cell's calls it is. Each call has its own runs.
+    execution
+        For a loop that its cell may run several times, the identity of this execution. Each has its own runs.
     """
 
     name: str
@@ -96,13 +96,16 @@ class Subject:
     ignore: Ignore = NOTHING
     unread: Unread | None = None
     is_loop: bool = False
-    call: str = ""
+    execution: str = ""
+
+    @property
+    def cell(self) -> str:
+        return self.cell_id or self.source_name or self.name
 
     @property
     def identity(self) -> str:
         """The name in the search for earlier runs."""
-        cell = self.cell_id or self.source_name or self.name
-        return f"{cell}, {self.call}" if self.call else cell
+        return f"{self.cell}, {self.execution}" if self.execution else self.cell
 
 
 class Key(Struct, frozen=True, gc=False):
@@ -323,7 +326,7 @@ def _add_process_context(hasher: PartHasher, options: TaskOptions) -> None:
 
 def input_hash(value: object) -> bytes:
     """Return a hash of an input that stays the same after a restart. Code counts only by its name."""
-    name: bytes = _InputHasher(with_versions=False, ignore=NOTHING).key(value, {}).name
+    name: bytes = _LoopInputHasher(with_versions=False, ignore=NOTHING).key(value, {}).name
     return name
 
 

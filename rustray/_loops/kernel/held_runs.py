@@ -1,0 +1,220 @@
+"""Lets `--resume` reuse the finished executions of a failed cell.
+
+1. A finished run is *held* if lines or executions may follow it. The success of its cell ends the holds, and frees the
+   values. A quick loop that runs once stays in the memory of its owner, and is saved only if its cell fails.
+2. Resume uses a held run if its variables are unchanged, and otherwise computes it again. Its code must be unchanged
+   too, unless a later execution has failed. Then all executions are like the iterations of one failed loop.
+3. Resume runs all lines again, and replays all writes. So it refuses a cell that has added to an older object.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import functools
+import math
+import sys
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Any
+
+from rustray._base.errors import OptionError, ResumeError, RustRayError
+from rustray._base.text.hidden_names import is_hidden, with_user_names
+from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.cell_source import CellCode
+from rustray._cells.kernel.reads import ReadSearch
+from rustray._cells.kernel.replays import OlderChanges, quoted
+from rustray._cells.kernel.waiting import waiting_table
+from rustray._cells.map_owner import ServerOwner, saved_runs_of
+from rustray._cells.options import RemoteOptions
+from rustray._loops.compiler.sites import CellSites
+from rustray._loops.compiler.syntax import names_in, write_of
+from rustray._loops.kernel.executions import Execution
+from rustray._loops.kernel.replay import Replay
+from rustray._loops.kernel.second_run import file_lengths, is_result, list_lengths
+from rustray._maps.driver.spec import Owner
+from rustray._maps.loops.kind import loop_of
+from rustray._maps.saved.lookup.earlier_values import NO_RUN
+from rustray._maps.saved.writing.saver import FINISHED_BYTES, LONG_S
+from rustray._maps.state import MapState
+from rustray._runtime.client.program_identity import this_program
+from rustray._runtime.client.session import Session
+from rustray._storage.durable.runs import (
+    CUT,
+    SUPERSEDED,
+    RunStore,
+    end_holds,
+    has_values,
+    mark_parts,
+    series_of,
+)
+from rustray._values.digests import digest
+from rustray._values.overlaps import Parts, parts_in
+
+
+class HeldRuns:
+    """The finished executions in one run of the cell with this `identity`."""
+
+    def __init__(
+        self, session: Session, space: dict[str, Any], options: RemoteOptions, identity: str
+    ) -> None:
+        self._session = session
+        self._space = space
+        self._options = options
+        self._resume = options.map_options.get("resume", False)
+        self._identity = identity
+        self._series = series_of(this_program().id, identity)
+        self._on_disk: set[str] = set()  # the ids of the runs
+        self._in_memory: ServerOwner | None = None
+        self._older: Collection[str] = ()  # the variables that the cell reads before it assigns them
+        self._growing: Collection[str] = ()  # those of them into which its own lines add
+        self._changes = OlderChanges()
+
+    @contextlib.contextmanager
+    def running_cell(self, code: CellCode, chosen: CellSites, *, may_hold: bool) -> Iterator[None]:
+        """The block runs all lines of the cell. Raises ResumeError before it."""
+        began = time.monotonic()
+        failed_cells = waiting_table(self._space).replays.older_changes
+        if may_hold or self._identity in failed_cells:
+            self._find_older(code)
+        before = self._measure()
+        if self._resume is True and self._identity in failed_cells:
+            _check_resume(failed_cells[self._identity], before)
+        failed_cells.pop(self._identity, None)
+        if not chosen.runs_once:
+            self._begin_parts()
+        try:
+            yield
+        except BaseException:
+            # The run of a failed loop that runs once has its own record of the writes.
+            if self._on_disk or self._in_memory or not chosen.runs_once:
+                after = self._measure()
+                self._changes.before = {
+                    name: old for name, old in before.items() if after.get(name, old) != old
+                }
+                failed_cells[self._identity] = self._changes
+            if self._in_memory:
+                with contextlib.suppress(RustRayError):  # this must not hide the error of the cell
+                    self._in_memory.hold()
+            raise
+        finally:
+            if self._in_memory:
+                self._in_memory.drop_results()
+            self._in_memory = None
+        if self._on_disk:
+            is_wanted = time.monotonic() - began > LONG_S or (self._options.name and not chosen.runs_once)
+            kept_bytes = math.inf if self._resume else FINISHED_BYTES if is_wanted else 0
+            self._in_store(functools.partial(end_holds, self._series, self._on_disk, kept_bytes))
+
+    def _begin_parts(self) -> None:
+        if (
+            not self._resume
+        ):  # this run may not repeat all earlier executions, but the user has declined them all
+            self._in_store(functools.partial(mark_parts, self._series, SUPERSEDED, None))
+        elif not self._in_store(functools.partial(has_values, self._series)):
+            print(f"rustray: {NO_RUN}", file=sys.stderr)
+
+    def add(self, state: MapState, owner: Owner) -> bool:
+        """Take a run that has ended. Return whether its owner must keep the results until the end of the cell."""
+        if not (state.is_success and loop_of(state).is_held):
+            return False
+        if state.report.uses_disk:
+            self._on_disk.add(state.run_id)
+            return False
+        assert isinstance(owner, ServerOwner)
+        self._in_memory = owner
+        return True
+
+    @contextlib.contextmanager
+    def recording(self, execution: Execution, replay: Replay) -> Iterator[None]:
+        """The block runs an execution."""
+        try:
+            yield
+        except BaseException as error:
+            # As for a single loop, an edit after the stop of a resumed run cannot be a repair.
+            is_stop = not isinstance(error, Exception)
+            is_refusal = type(error) in (OptionError, ResumeError)
+            if self._on_disk and not (is_refusal or (is_stop and self._resume)):
+                self._in_store(functools.partial(mark_parts, self._series, CUT, self._on_disk))
+            raise
+        finally:
+            if execution.is_held and not self._changes.by_loop:
+                self._changes.by_loop = self._change_by(execution, replay)
+
+    def _in_store(self, function: Callable[[RunStore], object]) -> object:
+        """The cell has its own result or error. A missing mark only changes what a later resume can offer."""
+        if not self._session.link.lost_node:
+            with contextlib.suppress(OSError, RustRayError):
+                return saved_runs_of(self._session)(function)
+        return None
+
+    # -- older objects ---------------------------------------------------------------------------------
+
+    def _find_older(self, code: CellCode) -> None:
+        uses = [use for use in code.uses.inputs if not use.may_be_assigned]
+        read_first = {use.name for use in uses if not (use.is_deferred and use.name in code.binds)}
+        search = ReadSearch(self._space, {}, hidden=code.binds - read_first)
+        search.add_names(read_first)
+        self._older = [name for name in search.names & self._space.keys() if is_result(self._space[name])]
+        growing = {use.name for use in uses if use.loop} & code.binds  # as in `total = total + x`
+        for write in filter(None, map(write_of, top_level(code.tree.body))):
+            # A second `d[k] = y` or `seen.add(x)` changes nothing, and a length shows each `append`.
+            is_simple = type(self._space.get(write.root.id)) in (list, set, dict) and not write.keys
+            is_update = (
+                isinstance(write.statement, ast.AugAssign) and write.statement.target is not write.root
+            )
+            if not isinstance(write.statement, ast.Assign) and (is_update or not is_simple):
+                growing.add(write.root.id)
+        self._growing = growing.intersection(self._older)
+
+    def _measure(self) -> dict[str, object]:
+        space = self._space
+        digests = {name: digest(space[name]) for name in space.keys() & self._growing}
+        return {
+            **digests,
+            **list_lengths(space, set(self._older) - digests.keys()),
+            **file_lengths(space, self._older),
+        }
+
+    def older(self, names: Iterable[str], replay: Replay) -> list[str]:
+        """Return those of these variables of a loop that share an object with a variable from before the cell."""
+        space = self._space
+        written = [name for name in names if name not in replay.new_variables and not is_hidden(name)]
+        return [name for name in written if is_result(space.get(name)) and self._is_older([name])]
+
+    def _is_older(self, names: Iterable[str]) -> bool:
+        return Parts(parts_in(map(self._space.get, names))).are_in(map(self._space.get, self._older))
+
+    def _change_by(self, execution: Execution, replay: Replay) -> str:
+        """Describe a change that `_measure` may not show, because the loop has another name for the object."""
+        function = execution.site.function_name
+        loop = f"the loop of `{function}`" if function else "its loop"
+        if replay.has_changed_inputs:
+            search = ReadSearch(self._space, {})
+            search.add_names(name.id for name in names_in(execution.site.loop.statement.iter))
+            if self._is_older(search.names | replay.plan.sliced):
+                return f"{loop} has changed its inputs"
+        if replay.written or replay.writes.has_failed:
+            names = set(replay.plan.growing).intersection(replay.plan.body.collected)
+            if not function:
+                names = {name for name in names if name not in self._growing and not self._is_list(name)}
+            if older := self.older(sorted(names), replay):
+                return f"{loop} has changed {with_user_names(quoted(older))}"
+        return ""
+
+    def _is_list(self, name: str) -> bool:
+        return name in self._older and type(self._space.get(name)) is list
+
+
+def _check_resume(changes: OlderChanges, present: dict[str, object]) -> None:
+    if changes.by_loop:
+        raise ResumeError(
+            f"This cell was not resumed, because {changes.by_loop} in the earlier run. That change would be made "
+            "twice. Create these objects again, and run the cell with --resume force, or without --resume."
+        )
+    if names := sorted(name for name, old in changes.before.items() if present.get(name, old) != old):
+        raise ResumeError(
+            f"This cell was not resumed, because its earlier run has added to {quoted(names)}, and its lines would do "
+            f"that again. Create {quoted(names)} as before that run, and run this cell again. To continue with the "
+            "present values, use --resume force."
+        )
