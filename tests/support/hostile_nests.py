@@ -32,7 +32,7 @@ _ABOVE = [
     "ys = [0.5 * size]",
     "params['a'] = size",
     "base = base * size",
-    "grid = grid + size",  # a change in place would not reach a stored view, as below a single loop
+    "grid = grid + size",
     "shared.append(size)",
     "if size == 2 and not seen_sizes: continue",
 ]

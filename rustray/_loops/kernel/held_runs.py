@@ -15,6 +15,7 @@ import functools
 import math
 import sys
 import time
+import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
@@ -53,16 +54,25 @@ from rustray._values.overlaps import Parts, parts_in
 
 
 class HeldRuns:
-    """The finished executions in one run of the cell with this `identity`."""
+    """The finished executions in one run of the cell with this `identity`. See `Subject` for a source name."""
 
     def __init__(
-        self, session: Session, space: dict[str, Any], options: RemoteOptions, identity: str
+        self,
+        session: Session,
+        space: dict[str, Any],
+        options: RemoteOptions,
+        identity: str,
+        *,
+        is_source_name: bool,
     ) -> None:
         self._session = session
         self._space = space
         self._options = options
         self._resume = options.map_options.get("resume", False)
         self._identity = identity
+        self._hint = "To reuse the finished iterations, run the cell again with --resume."
+        if is_source_name:
+            self._hint += f" If you edit this cell, also add --name {identity}"
         self._series = series_of(this_program().id, identity)
         self._on_disk: set[str] = set()  # the ids of the runs
         self._in_memory: ServerOwner | None = None
@@ -85,7 +95,10 @@ class HeldRuns:
             self._begin_parts()
         try:
             yield
-        except BaseException:
+        except BaseException as error:
+            has_hint = "--resume" in "".join(traceback.format_exception_only(error))
+            if (self._on_disk or self._in_memory) and not has_hint:
+                error.add_note(self._hint)
             # The run of a failed loop that runs once has its own record of the writes.
             if self._on_disk or self._in_memory or not chosen.runs_once:
                 after = self._measure()

@@ -69,8 +69,9 @@ async def run_loop_cell(
     all_seeds = [NotebookSeeds(kernel_history, cell_id(shell) or code.source)]
     resume = options.map_options.get("resume", False)
     cards = CellCards()
+    known_as = options.name or cell_id(shell)
     held = HeldRuns(
-        session, shell.user_ns, options, options.name or cell_id(shell) or _source_name(code.source)
+        session, shell.user_ns, options, known_as or _source_name(code.source), is_source_name=not known_as
     )
 
     def run_iterations(elements: CellElements) -> LastPrivate | None:

@@ -108,7 +108,8 @@ def test_a_seed_belongs_to_the_outer_input(cell: Cell, options: str) -> None:
 
 @pytest.mark.parametrize("source", [LOOP, NEST.format([1, 2])])
 def test_a_typo_below_the_loop_loses_no_work(cell: Cell, source: str) -> None:
-    assert cell.run(f"{source}print(tou)").kind == "NameError"
+    shown = cell.run(f"{source}print(tou)")
+    assert shown.kind == "NameError" and "again with --resume" in shown.error
     first = cell.out
     assert cell.run(f"{source}print(otu)", "--resume").kind == "NameError"
     assert not cell.run(f"{source}print(out)", "--resume").error and cell.out == first
