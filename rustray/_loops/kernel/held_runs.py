@@ -35,8 +35,8 @@ from rustray._loops.kernel.replay import Replay
 from rustray._loops.kernel.second_run import file_lengths, is_result, list_lengths
 from rustray._maps.driver.spec import Owner
 from rustray._maps.loops.kind import loop_of
-from rustray._maps.saved.lookup.earlier_values import NO_RUN
-from rustray._maps.saved.writing.saver import FINISHED_BYTES, LONG_S
+from rustray._maps.saved.owner import FINISHED_BYTES, LONG_S
+from rustray._maps.saved.records import NO_RUN
 from rustray._maps.state import MapState
 from rustray._runtime.client.program_identity import this_program
 from rustray._runtime.client.session import Session

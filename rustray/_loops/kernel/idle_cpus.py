@@ -48,12 +48,13 @@ class IdleCpus:
             if self._is_due:
                 self._check_inputs(state.total)
             if self._may_name and state.report.running and state.elapsed_s > LONG_ITERATION_S:
-                self._check_name(state.total - state.done - len(state.errors))
+                self._check_name(state.total)
         except RustRayError:  # the loss of the head must not end the loop
             self._is_due = self._may_name = False
 
-    def _check_name(self, left: int) -> None:
+    def _check_name(self, total: int) -> None:
         state = self._state
+        left = total - state.done - len(state.errors)
         cpus = self._count_cpus()
         usage = state.report.usage or RunUsage()
         # Until an iteration has ended, nothing shows that it uses more than one CPU of its share.
@@ -61,7 +62,7 @@ class IdleCpus:
         if 2 * left * each > cpus:
             return
         if self._idle_since is None:
-            self._idle_since = state.elapsed_s if state.recent_s else 0.0
+            self._idle_since = 0.0 if 2 * total * each <= cpus else state.elapsed_s
         if state.elapsed_s - self._idle_since < IDLE_S or not (better := self._inner_name()):
             return
         # The tail of a good loop has idle CPUs too. But an inner loop could not have done its work much sooner.

@@ -2,6 +2,6 @@
 
 from rustray._maps.saved.writing.loading import load_run
 from rustray._maps.saved.writing.portions import ValueOnDisk, segments_at
-from rustray._maps.saved.writing.saver import RunSaver
+from rustray._maps.saved.writing.saver import FINISHED_BYTES, LONG_S, RunSaver
 
-__all__ = ["RunSaver", "ValueOnDisk", "load_run", "segments_at"]
+__all__ = ["FINISHED_BYTES", "LONG_S", "RunSaver", "ValueOnDisk", "load_run", "segments_at"]
