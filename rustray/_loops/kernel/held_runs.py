@@ -12,9 +12,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import functools
-import math
 import sys
-import time
 import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
@@ -35,7 +33,7 @@ from rustray._loops.kernel.replay import Replay
 from rustray._loops.kernel.second_run import file_lengths, is_result, list_lengths
 from rustray._maps.driver.spec import Owner
 from rustray._maps.loops.kind import loop_of
-from rustray._maps.saved.owner import FINISHED_BYTES, LONG_S
+from rustray._maps.saved.owner import KEPT_AFTER_S, release_held
 from rustray._maps.saved.records import NO_RUN
 from rustray._maps.state import MapState
 from rustray._runtime.client.program_identity import this_program
@@ -44,13 +42,17 @@ from rustray._storage.durable.runs import (
     CUT,
     SUPERSEDED,
     RunStore,
-    end_holds,
     has_values,
     mark_parts,
     series_of,
 )
 from rustray._values.digests import digest
 from rustray._values.overlaps import Parts, parts_in
+
+NOT_HASHED = (
+    "The loop has finished, and its results are in their variables. It ended before its large variables were hashed, "
+    "so --resume would compute it again. Run only the lines below it, in another cell."
+)
 
 
 class HeldRuns:
@@ -76,6 +78,8 @@ class HeldRuns:
         self._series = series_of(this_program().id, identity)
         self._on_disk: set[str] = set()  # the ids of the runs
         self._in_memory: ServerOwner | None = None
+        self._seconds = 0.0  # of all held runs
+        self._keeps_items = False
         self._older: Collection[str] = ()  # the variables that the cell reads before it assigns them
         self._growing: Collection[str] = ()  # those of them into which its own lines add
         self._changes = OlderChanges()
@@ -83,7 +87,6 @@ class HeldRuns:
     @contextlib.contextmanager
     def running_cell(self, code: CellCode, chosen: CellSites, *, may_hold: bool) -> Iterator[None]:
         """The block runs all lines of the cell. Raises ResumeError before it."""
-        began = time.monotonic()
         failed_cells = waiting_table(self._space).replays.older_changes
         if may_hold or self._identity in failed_cells:
             self._find_older(code)
@@ -115,22 +118,27 @@ class HeldRuns:
                 self._in_memory.drop_results()
             self._in_memory = None
         if self._on_disk:
-            is_wanted = time.monotonic() - began > LONG_S or (self._options.name and not chosen.runs_once)
-            kept_bytes = math.inf if self._resume else FINISHED_BYTES if is_wanted else 0
-            self._in_store(functools.partial(end_holds, self._series, self._on_disk, kept_bytes))
+            is_named_nest = bool(self._options.name) and not chosen.runs_once
+            is_wanted = self._seconds >= KEPT_AFTER_S or bool(self._resume) or is_named_nest
+            release = functools.partial(release_held, self._series, self._on_disk)
+            self._in_store(functools.partial(release, is_wanted=is_wanted, keeps_items=self._keeps_items))
 
     def _begin_parts(self) -> None:
-        if (
-            not self._resume
-        ):  # this run may not repeat all earlier executions, but the user has declined them all
+        # This run may not repeat all earlier executions, but the user has declined them all.
+        if not self._resume:
             self._in_store(functools.partial(mark_parts, self._series, SUPERSEDED, None))
         elif not self._in_store(functools.partial(has_values, self._series)):
             print(f"rustray: {NO_RUN}", file=sys.stderr)
 
-    def add(self, state: MapState, owner: Owner) -> bool:
+    def add(self, state: MapState, owner: Owner, *, has_hashes: bool) -> bool:
         """Take a run that has ended. Return whether its owner must keep the results until the end of the cell."""
-        if not (state.is_success and loop_of(state).is_held):
+        kind = loop_of(state)
+        if not (state.is_success and kind.is_held):
             return False
+        self._seconds += state.elapsed_s
+        self._keeps_items |= kind.keeps_items or not kind.has_only_writes
+        if not has_hashes:
+            self._hint = NOT_HASHED
         if state.report.uses_disk:
             self._on_disk.add(state.run_id)
             return False

@@ -115,7 +115,9 @@ class LoopRun(MapRun):
 
     def _drop_results(self) -> None:
         held, self._held = self._held, None
-        if held is None or not held.add(self.state, self._owner):
+        if held is None or not held.add(
+            self.state, self._owner, has_hashes=not self._saved.has_unsent_hashes
+        ):
             super()._drop_results()
 
     def _end(self, problem: BaseException | None) -> None:

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import os
+from collections.abc import Collection
 
 from rustray._base import config
 from rustray._base.text import byte_size
+from rustray._maps.loops.kind import LARGE_LOOP_BYTES
 from rustray._maps.saved.writing.elements import ElementSaver
 from rustray._maps.saved.writing.writer import SMALL_BYTES, RunWriter
+from rustray._storage.durable.retention import EXPENDABLE_SHARE
+from rustray._storage.durable.runs import EXPENDABLE, HELD, VALUES, RunStore
 
 KEPT_AFTER_S = 5.0
 """A success that has run for this long keeps its values, for `rustray.runs`."""
@@ -17,8 +22,9 @@ NOTED_AFTER_S = 60.0
 
 def missing_note(writer: RunWriter, elements: ElementSaver, *, done: int, seconds: float) -> list[str]:
     """Return the note if a successful loop has not saved all `done` results. A full disk has its own note."""
-    if writer.size >= elements.most_bytes:
-        reason = f"successes may use only {byte_size(int(elements.most_bytes))}, a fifth of {config.RUNS_GIB.variable}"
+    most_bytes = int(EXPENDABLE_SHARE * writer.store.limit)
+    if writer.size >= most_bytes:
+        reason = f"successes may use only {byte_size(most_bytes)}, a fifth of {config.RUNS_GIB.variable}"
     elif elements.has_omitted:
         reason = "some contain refs or actor handles"
     elif elements.saved_count < done and seconds >= NOTED_AFTER_S and not writer.problem:
@@ -26,6 +32,31 @@ def missing_note(writer: RunWriter, elements: ElementSaver, *, done: int, second
     else:
         return []
     return [f"Not all results are saved on the disk, because {reason}. The notebook has them all."]
+
+
+def release_held(
+    series: str, run_ids: Collection[str], store: RunStore, *, is_wanted: bool, keeps_items: bool
+) -> None:
+    """The cell of these held runs has succeeded. Their values count together, like those of one loop.
+
+    The first ones stay. A run that has resumed another one is not expendable, and stays whole. Raises OSError.
+    """
+    folders = [folder for folder in reversed(store.with_parts(series)) if folder.run_id in run_ids]
+    is_sum_or_file = not keeps_items and sum(folder.size_of(VALUES) for folder in folders) > LARGE_LOOP_BYTES
+    space = int(EXPENDABLE_SHARE * store.limit) if is_wanted and not is_sum_or_file else 0
+    for folder in folders:
+        folder.remove_file(HELD)
+        if not folder.has(EXPENDABLE):
+            continue
+        size = folder.size_of(VALUES)
+        if space <= 0 and folder is folders[-1]:  # it stands for the cell in the list of runs
+            folder.remove_file(VALUES)
+        elif space <= 0:
+            folder.remove()
+        elif size > space:
+            os.truncate(folder.file(VALUES), space)
+        space -= size
+    store.evict_expendable()
 
 
 class DiskReserve:
