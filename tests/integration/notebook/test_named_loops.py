@@ -117,6 +117,26 @@ def test_a_typo_below_the_loop_loses_no_work(cell: Cell, source: str) -> None:
     assert not cell.run(f"{source}print(out)", "--resume").error and set(cell.out).isdisjoint(first)
 
 
+def test_the_error_below_a_loop_says_if_its_hash_was_given_up(cell: Cell) -> None:
+    give_up = """
+from unittest import mock
+from rustray._maps.saved.lookup.describer import Describer
+from rustray._runtime.fingerprints.values.needless import _check, _Needless
+def give_up(*arguments, **options):
+    if _check.get():
+        raise _Needless
+patch = mock.patch.object(Describer, "send", side_effect=give_up)
+_ = patch.start()
+"""
+    value_of(cell.notebook, give_up)
+    try:
+        shown = cell.run(f"{LOOP}print(tou)")
+    finally:
+        value_of(cell.notebook, "_ = patch.stop()")
+    assert shown.kind == "NameError" and "--resume would compute it again" in shown.error
+    assert len(cell.out) == 3
+
+
 @pytest.mark.parametrize("source", [LOOP, NEST.format([1, 2])])
 def test_an_edit_after_a_typo_is_no_repair(cell: Cell, source: str) -> None:
     assert cell.run(f"{source}print(tou)").kind == "NameError"
