@@ -17,6 +17,7 @@ _BY_MODULE = {
     ),
     "pandas": ("_cache",),
     "scipy.sparse.": ("_has_canonical_format", "_has_sorted_indices"),
+    "sklearn.feature_extraction.text": ("_stop_words_id",),
     "statsmodels.": ("_cache",),
 }
 """By the beginning of the module of a class."""

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import ast
 import sys
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from numbers import Integral
 from typing import Any, NamedTuple
 
-from rustray._base.text.hidden_names import item_name
+from rustray._base.text.hidden_names import input_name, item_name
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import find_uses
 from rustray._integrations import class_name
@@ -26,6 +26,7 @@ from rustray._integrations.array_copies import memory_of
 from rustray._integrations.random_numbers import is_generator
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.reach import Reach
+from rustray._loops.compiler.scope import BodyScope
 from rustray._loops.compiler.syntax import replaced, write_of
 from rustray._pickling.serialization.random_generators import is_global
 from rustray._values.inventory import has_identity, objects_in, without_values
@@ -50,12 +51,27 @@ class Sliced(NamedTuple):
     length: int | None = None
 
 
+def _with_inputs_as_keys(scope: BodyScope) -> list[ast.stmt]:
+    """Return the body. A comprehension has its own variable for each input, and its `xs[i]` gets that input instead."""
+    nodes = list(top_level(scope.statements))
+    stores = Counter(
+        node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
+    )
+    keys = (part for node in nodes if isinstance(node, ast.Subscript) for part in _parts(node.slice))
+    inputs = [
+        (key, ast.copy_location(ast.Name(input_name(key.id), ast.Load()), key))
+        for key in keys
+        if isinstance(key, ast.Name) and stores[key.id] == 1 and input_name(key.id) in scope.targets
+    ]
+    return replaced(scope.statements, inputs) if inputs else scope.statements
+
+
 def may_change_items(effects: Effects) -> set[str]:
     """Return `sims` for `simulate(sims[i])`, `sims[i].rate()` and `len(sims)`, if an iteration could change an item."""
     scope = effects.scope
     indexed = set()
     measured = set()
-    for node in top_level(scope.statements):
+    for node in top_level(_with_inputs_as_keys(scope)):
         match node:
             case ast.Subscript(ast.Name(name), key):
                 if all(isinstance(part, ast.Name) and part.id in scope.targets for part in _parts(key)):
@@ -100,12 +116,11 @@ def prove_sliced(name: str, effects: Effects, all_inputs: AllInputs) -> Sliced |
     is_array = class_name(type(value)) == "numpy.ndarray"
     if not (is_array or type(value) in _CONTAINERS):
         return None
-    calls = [
-        node for node in top_level(scope.statements) if isinstance(node, ast.Call) and len(node.args) == 1
-    ]
+    statements = _with_inputs_as_keys(scope)
+    calls = [node for node in top_level(statements) if isinstance(node, ast.Call) and len(node.args) == 1]
     lengths = [call for call in calls if scope.function(call) is len and _is_name(call.args[0], name)]
     constants = [(call, ast.copy_location(ast.Constant(len(value)), call)) for call in lengths]
-    statements = replaced(scope.statements, constants)
+    statements = replaced(statements, constants)
     nodes = list(top_level(statements))
     uses = [node for node in nodes if isinstance(node, ast.Subscript) and _is_name(node.value, name)]
     # This also finds the variables of comprehensions, which may hide an index or the variable.

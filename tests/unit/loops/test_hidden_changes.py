@@ -138,6 +138,17 @@ EQUAL = {
         "for i in range(3): out.append(slow(rngs[i].random()))",
         "out, rngs[1].random()",
     ),
+    "generators_in_a_comprehension": (
+        "rngs = np.random.default_rng(1).spawn(3)",
+        "out = [slow(rngs[i].random()) for i in range(len(rngs))]",
+        "out, rngs[1].random()",
+    ),
+    "items_in_a_comprehension": ("", "out = {i: simulate(sims[i]) for i in range(3) if i}", "out, sims[2].y"),
+    "an_inner_comprehension_hides_the_index": (
+        "rows = [[1], [2], [3]]",
+        "out = [slow(sum(rows[i][0] for i in range(i))) for i in range(3)]",
+        "out",
+    ),
     "common_numbers_by_key": (
         "rngs = {key: np.random.default_rng(0) for key in 'abc'}",
         "for key in 'abc': out.append(slow(rngs[key].random()))",
@@ -208,6 +219,20 @@ SLOW = {
         "sizes = [[1000.0] * u.m for _ in range(2)]",
         "for table, size in zip(tables, sizes):\n    table['d'].convert_unit_to('km')\n    size <<= u.km",
         "tables[1]['d'].quantity, sizes",
+    ),
+    # A frame keeps a dict of representations, and all coordinates share their units.
+    "astropy.coordinates": (
+        f"{_ASTROPY}from astropy.coordinates import SkyCoord\ntarget = SkyCoord(1 * u.deg, 4 * u.deg)\n"
+        "stars = [types.SimpleNamespace(place=SkyCoord(k * u.deg, 4 * u.deg)) for k in range(3)]",
+        "for star in stars: star.offset = slow(star.place.galactic.l.deg + target.ra.deg)",
+        "[star.offset for star in stars]",
+    ),
+    # It notes the id of its stop words, which differs in each process.
+    "sklearn.feature_extraction.text": (
+        "from sklearn.feature_extraction.text import TfidfVectorizer\n"
+        "words = TfidfVectorizer(stop_words=['the']).fit(['red cat', 'the dog'])",
+        "for text in 'cat', 'owl': out.append(slow(words.transform([text]).sum()))",
+        "out",
     ),
     "unyt": (
         "import unyt\nsizes = [unyt.unyt_array([1000.0], 'm') for _ in range(2)]",
@@ -327,6 +352,11 @@ def test_a_list_that_keeps_its_length_may_be_private() -> None:
     setup = "labels = list(range(99))\ndef score(k):\n    random.shuffle(labels)\n    return labels[0]"
     refusal = _refusal(setup, "for k in range(2): out.append(score(k))")
     assert "do not need these changes afterwards, add --private labels" in refusal and "append" not in refusal
+
+
+def test_items_with_a_large_common_part_get_their_own_advice() -> None:
+    setup = "grid = np.zeros(20_000)\nfor sim in sims:\n    sim.grid = grid\n    sim.rng = None"
+    assert "write `for item in sims`" in _refusal(setup, "for i in range(3): simulate(sims[i])")
 
 
 def test_a_list_that_has_grown_needs_a_returned_value() -> None:
