@@ -126,16 +126,16 @@ def test_a_stop_checks_the_written_files_while_an_iteration_blocks(
     run(notebook, f"pipe = '{tmp_path}/pipe'\nos.mkfifo(pipe)\nos.mkdir('out')")
     # With this limit, the cell ends only if the check of the files gets a thread.
     run(notebook, f"from rustray._maps.saved.writing import stamping\nstamping.LAST_LOOK_S = {2 * START_S}")
-    # The first iteration that runs has a result, and the second one blocks. A worker may take them in any order.
-    loop = """%%remote --map --resume --name solver
-for number in range(4):
+    # Without the limit, the second iteration could block first. Its line would then wait for the first iteration.
+    loop = """%%remote --map --resume --name solver --concurrency 1
+for number in range(2):
     open(f"out/{number}.txt", "w").close()
-    if len(os.listdir("out")) > 1:
-        open(f"{pipe}.waiting", "w").close()
+    if number:
+        print("blocks", flush=True)
         open(pipe).close()
 """
     cell = notebook.start(loop)
-    eventually((tmp_path / "pipe.waiting").exists, START_S)
+    notebook.read_text("blocks")
     notebook.interrupt()
     shown = notebook.finish(cell)
     assert "still running" in shown.card + shown.error + shown.text["stderr"]
