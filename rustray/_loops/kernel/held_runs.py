@@ -12,6 +12,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import functools
+import math
 import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -32,7 +33,7 @@ from rustray._loops.kernel.executions import Execution
 from rustray._loops.kernel.replay import Replay
 from rustray._loops.kernel.second_run import file_lengths, is_result, list_lengths
 from rustray._maps.driver.spec import Owner
-from rustray._maps.loops.kind import loop_of
+from rustray._maps.loops.kind import LARGE_LOOP_BYTES, loop_of
 from rustray._maps.saved.owner import KEPT_AFTER_S, release_held
 from rustray._maps.saved.records import NO_RUN
 from rustray._maps.state import MapState
@@ -120,8 +121,10 @@ class HeldRuns:
         if self._on_disk:
             is_named_nest = bool(self._options.name) and not chosen.runs_once
             is_wanted = self._seconds >= KEPT_AFTER_S or bool(self._resume) or is_named_nest
-            release = functools.partial(release_held, self._series, self._on_disk)
-            self._in_store(functools.partial(release, is_wanted=is_wanted, keeps_items=self._keeps_items))
+            wanted_bytes = math.inf if self._keeps_items else LARGE_LOOP_BYTES
+            self._in_store(
+                functools.partial(release_held, self._series, self._on_disk, wanted_bytes if is_wanted else 0)
+            )
 
     def _begin_parts(self) -> None:
         # This run may not repeat all earlier executions, but the user has declined them all.

@@ -46,7 +46,7 @@ class LoopRun(MapRun):
         spec: RunSpec,
         site: OwnerSite,
         *,
-        inner_name: Callable[[], BetterName | None],
+        inner_name: Callable[[], BetterName | None] = lambda: None,
         held: HeldRuns | None = None,
         **card: Any,
     ) -> None:

@@ -8,7 +8,6 @@ from collections.abc import Collection
 
 from rustray._base import config
 from rustray._base.text import byte_size
-from rustray._maps.loops.kind import LARGE_LOOP_BYTES
 from rustray._maps.saved.writing.elements import ElementSaver
 from rustray._maps.saved.writing.writer import SMALL_BYTES, RunWriter
 from rustray._storage.durable.retention import EXPENDABLE_SHARE
@@ -34,16 +33,14 @@ def missing_note(writer: RunWriter, elements: ElementSaver, *, done: int, second
     return [f"Not all results are saved on the disk, because {reason}. The notebook has them all."]
 
 
-def release_held(
-    series: str, run_ids: Collection[str], store: RunStore, *, is_wanted: bool, keeps_items: bool
-) -> None:
-    """The cell of these held runs has succeeded. Their values count together, like those of one loop.
+def release_held(series: str, run_ids: Collection[str], wanted_bytes: float, store: RunStore) -> None:
+    """The cell of these held runs has succeeded. Remove their values if they have more than `wanted_bytes` in all.
 
-    The first ones stay. A run that has resumed another one is not expendable, and stays whole. Raises OSError.
+    Otherwise the first ones stay. A run that has resumed another one is not expendable. Raises OSError.
     """
     folders = [folder for folder in reversed(store.with_parts(series)) if folder.run_id in run_ids]
-    is_sum_or_file = not keeps_items and sum(folder.size_of(VALUES) for folder in folders) > LARGE_LOOP_BYTES
-    space = int(EXPENDABLE_SHARE * store.limit) if is_wanted and not is_sum_or_file else 0
+    is_wanted = sum(folder.size_of(VALUES) for folder in folders) < wanted_bytes
+    space = int(EXPENDABLE_SHARE * store.limit) if is_wanted else 0
     for folder in folders:
         folder.remove_file(HELD)
         if not folder.has(EXPENDABLE):
