@@ -21,6 +21,7 @@ from types import FrameType
 from rustray._base.errors.task_error import is_rustray_file
 from rustray._base.system.programs import Programs
 from rustray._runtime.client.records import Running
+from rustray._runtime.fingerprints.files.events import current_observation
 from rustray._runtime.worker.channel import ResultSender
 
 
@@ -116,6 +117,8 @@ class Interruption:
             return
         if self._own_lock._is_owned() or _is_entering_own_block(frame):  # type: ignore[attr-defined]
             return  # `tick` repeats the signal
+        if (observation := current_observation()) is not None:
+            observation.note_interrupt()
         if self.stopping:
             self.stopping = False  # interrupt only once, so that the task can clean up
             raise WorkerStopped(0)

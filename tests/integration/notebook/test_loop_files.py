@@ -78,6 +78,32 @@ def test_the_file_of_a_killed_iteration_must_be_deleted(notebook: Notebook, line
     assert notebook.run("sizes").value == "[13, 13]"
 
 
+def test_an_interrupt_abandons_only_the_open_files(notebook: Notebook, line: str) -> None:
+    loop = """
+for x in range(1):
+    if not os.path.exists("closed"):
+        simulate("closed", False)
+        with open("open", "w") as file:
+            file.write("first")
+            time.sleep(600)
+    texts = [Path(name).read_text() for name in ("closed", "open")]
+"""
+    kill_iteration(notebook, line, loop)
+    assert "open is incomplete" in notebook.run(f"{line}{loop}").card
+
+
+def test_the_iterations_may_share_a_memory_of_joblib(notebook: Notebook, line: str) -> None:
+    loop = """
+for x in range(2):
+    os.makedirs("results/joblib/f", exist_ok=True)
+    Path("results/joblib/f/func_code.py").write_text(str(x))
+    Path(f".began{x}").touch()
+    wait_for(f".began{1 - x}")
+"""
+    shown = notebook.run(f"{line}{loop}")
+    assert not shown.error and "func_code" not in shown.card, shown
+
+
 @pytest.mark.parametrize(
     "body",
     [

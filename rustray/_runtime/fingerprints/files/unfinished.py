@@ -5,8 +5,9 @@ A plain loop never meets such a file. Here, its writer may still be running, or 
 1. Before an iteration creates or truncates a file, it leaves a **marker** on its machine. It removes it at its end.
 2. Python has no event for closing a file. So a marker only names a process, and the system knows whether that process
    still has the file open. A file that is renamed into place never had a marker under its final name.
-3. A node asks the same before it kills a worker. Such a file is **abandoned**. Its record is in the data folder, where
-   other machines and later runs find it, and counts until the file has changed.
+3. A node asks the same before it kills a worker, and a worker before it interrupts an iteration. Such a file is
+   **abandoned**. Its record is in the data folder, where other machines and later runs find it, and counts until the
+   file has changed.
 
 A message from the worker would be simpler. But an iteration often closes a checkpoint, and then fills the memory within
 milliseconds. Markers and records are symbolic links, because `observer` counts the bytes that a process writes.
@@ -52,14 +53,18 @@ def left_open(session_folder: str, pid: int) -> list[str]:
 def abandon(session_folder: str, pid: int, paths: Iterable[str]) -> None:
     """Record the files that an ended worker has `left_open`, and remove its markers. Raises OSError."""
     for path in paths:
-        os.makedirs(runs_folder(), 0o700, exist_ok=True)
-        os.makedirs(_records_folder(), 0o700, exist_ok=True)
-        record = os.path.join(_records_folder(), _key(path))
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(record)
-        os.symlink(str(file_version(path)), record)
+        _record(path)
     for marker in _markers_of(session_folder, pid):
         _remove_marker(marker)
+
+
+def _record(path: str) -> None:
+    os.makedirs(runs_folder(), 0o700, exist_ok=True)
+    os.makedirs(_records_folder(), 0o700, exist_ok=True)
+    record = os.path.join(_records_folder(), _key(path))
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(record)
+    os.symlink(str(file_version(path)), record)
 
 
 def _markers_of(session_folder: str, pid: int) -> list[str]:
@@ -96,6 +101,7 @@ class UnfinishedFiles:
         self._markers: dict[str, str] = {}
         self._abandoned: set[str] = set()
         self._read_early: set[str] = set()
+        self._interrupted: set[str] = set()
 
     def add(self, use: Use, path: str, *, is_opened: bool) -> None:
         """Check a use before it happens. Raises RustRayError instead of opening the content of an unfinished file.
@@ -105,6 +111,7 @@ class UnfinishedFiles:
         if use is Use.WRITTEN:
             self._read_early.discard(path)
             if is_opened:
+                self._interrupted.discard(path)
                 self._mark(path)
             return
         key = _key(path)
@@ -131,6 +138,16 @@ class UnfinishedFiles:
                 raise _abandoned_error(path)
         if self._read_early:
             raise _early_error(min(self._read_early))
+
+    def note_interrupt(self) -> None:
+        with unobserved():
+            self._interrupted.update(path for path in list(self._markers) if is_writing(os.getpid(), path))
+
+    def abandon_interrupted(self) -> None:
+        """The iteration has failed. Its `with` blocks have closed these files, so they have their last versions."""
+        for path in self._interrupted:
+            with contextlib.suppress(OSError):  # this must not hide the interrupt
+                _record(path)
 
     def remove_markers(self) -> None:
         while self._markers:
@@ -171,7 +188,7 @@ class UnfinishedFiles:
 
 def _abandoned_error(path: str) -> RustRayError:
     return RustRayError(
-        f"The file {path} is incomplete, because RustRay has killed the iteration that was writing it. Delete the "
+        f"The file {path} is incomplete, because RustRay has stopped the iteration that was writing it. Delete the "
         "file, and run the cell again with --resume."
     )
 
