@@ -270,6 +270,23 @@ def test_a_line_with_an_outside_connection_is_ordered(line: str) -> None:
     assert assert_like_plain(loop, setup=setup).space["results"] == [(0,), (10,), (20,)]
 
 
+def test_the_handlers_around_a_line_with_a_connection_apply() -> None:
+    loop = """
+        database = sqlite3.connect(":memory:")
+        database.execute("create table results (y unique)")
+        for i in range(4):
+            y = slow(i)
+            try:
+                database.execute("insert into results values (?)", [y])
+            except sqlite3.IntegrityError:
+                pass
+        results = database.execute("select y from results").fetchall()
+        database.close()
+    """
+    notebook = assert_like_plain(loop, setup="import sqlite3\ndef slow(i): return i // 2")
+    assert notebook.space["results"] == [(0,), (1,)]
+
+
 def test_the_note_for_ssh_needs_a_written_file() -> None:
     assert "file best on this computer" in replayed("pass", "write('best')").note_for_ssh()
     assert "file scores on this computer" in replayed("pass", "log.write('1')").note_for_ssh()
