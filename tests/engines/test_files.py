@@ -214,6 +214,16 @@ def test_data_that_looks_empty_gets_a_note(project: Project, body: str, line: st
         assert shown.text["stderr"].count(f"add the line '{line}' to {project.folder}/.rustrayignore") == 1
 
 
+def test_written_data_gets_one_note_after_the_notebook_has_changed_it(project: Project) -> None:
+    write = "for i in range(2):\n    pd.DataFrame({{'y': {}}}).to_parquet(f'parts/{{i}}.parquet')"
+    read = "%%remote --map i\nfor repeat in range(2):\n    out = [len(pd.read_parquet('parts')) for i in range(2)]"
+    project.run("os.makedirs('parts')")
+    project.run(f"%%remote --map\n{write.format([1])}")
+    assert "'!/parts/'" not in project.run(read).text["stderr"]
+    project.run(write.format([1, 2]))
+    assert project.run(read).text["stderr"].count("'!/parts/'") == 1
+
+
 def test_a_loop_counts_the_errors_that_it_has_caught(project: Project) -> None:
     body = "try:\n        out.append(pd.read_csv('raw/scan.csv' if i else 'data/run_0.csv'))"
     loop = f"out = []\nfor i in range(4):\n    {body}\n    except Exception:\n        continue"
