@@ -238,8 +238,8 @@ def test_an_inner_map_gets_a_seed_and_shows_its_error() -> None:
 
 
 def test_small_results_stay_in_the_store_when_there_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in "encoding", "job.tasks":
-        monkeypatch.setattr(f"rustray._maps.{module}.KEPT_RESULT_BYTES", 0)
+    for module in "_values.encoding", "_maps.job.tasks":
+        monkeypatch.setattr(f"rustray.{module}.KEPT_RESULT_BYTES", 0)
     results = rustray.map(lambda n: np.full(1000, n), range(100), block=False)
     assert sum(array[0] for _n, array in results.as_completed()) == 4950
     for array in results:

@@ -32,10 +32,10 @@ def test_the_log_of_a_batch_runner_names_the_failures(batch: Notebook) -> None:
     assert "ZeroDivisionError for n=1; KeyError for n=3" in batch.run(FAILING.format("")).error
 
 
-def test_a_notebook_shows_each_error_once(notebook: Notebook) -> None:
+def test_the_card_has_each_error_and_the_traceback_only_the_first(notebook: Notebook) -> None:
     shown = notebook.run(FAILING.format(""))
-    output = "".join([*shown.html.values(), shown.error])
-    assert output.count("ZeroDivisionError: ") == 1 and "ZeroDivisionError for" not in output
+    assert shown.error.count("ZeroDivisionError: ") == 1 and "ZeroDivisionError for" not in shown.error
+    assert any("ZeroDivisionError: " in html for html in shown.html.values())
     assert "KeyError: 3" in shown.card and "KeyError" not in shown.error
     assert not notebook.run(FAILING.format("--keep-errors")).text["stdout"]
 
