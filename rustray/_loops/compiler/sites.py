@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from rustray._base.errors import OptionError
 from rustray._base.text.hidden_names import local_name
+from rustray._cells.code.assigned_names import top_level
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.choice import (
     certain_refusal,
@@ -149,6 +150,10 @@ def _named_sites(statements: list[ast.stmt], options: RemoteOptions, variables: 
     possible = {name for scope in scopes for each in all_candidates(scope) for name in each.variables}
     for name in sorted(set(names) - possible):
         choices = f"Its loops have these names: {', '.join(sorted(possible))}." if possible else ""
+        if any(isinstance(node, ast.GeneratorExp) for scope in scopes for node in top_level(scope)):
+            choices += (
+                " A generator expression counts only with square brackets, as in sum([f(x) for x in xs])."
+            )
         raise OptionError(
             f"{REFUSAL_PREFIX}neither this cell, nor a plain function of the notebook that its lines call, has a loop "
             f"over `{name}`. {choices}".strip()

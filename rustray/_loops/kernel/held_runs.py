@@ -3,7 +3,7 @@
 1. A finished run is *held* if lines or executions may follow it. The success of its cell ends the holds, and frees the
    values. A quick loop that runs once stays in the memory of its owner, and is saved only if its cell fails.
 2. Resume uses a held run if its variables are unchanged, and otherwise computes it again. Its code must be unchanged
-   too, unless a later execution has failed. Then all executions are like the iterations of one failed loop.
+   too, unless a later execution of its site has failed. Then these are like the iterations of one failed loop.
 3. Resume runs all lines again, and replays all writes. So it refuses a cell that has added to an older object.
 """
 
@@ -15,6 +15,7 @@ import functools
 import math
 import sys
 import traceback
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
@@ -78,7 +79,9 @@ class HeldRuns:
             self._hint += f" If you edit this cell, also add --name {identity}"
         self._series = series_of(this_program().id, identity)
         self._on_disk: set[str] = set()  # the ids of the runs
+        self._by_site: dict[tuple[str, int], set[str]] = defaultdict(set)  # the same, by function and line
         self._in_memory: ServerOwner | None = None
+        self._of_running_site: set[str] = set()
         self._seconds = 0.0  # of all held runs
         self._keeps_items = False
         self._older: Collection[str] = ()  # the variables that the cell reads before it assigns them
@@ -144,6 +147,7 @@ class HeldRuns:
             self._hint = NOT_HASHED
         if state.report.uses_disk:
             self._on_disk.add(state.run_id)
+            self._of_running_site.add(state.run_id)
             return False
         assert isinstance(owner, ServerOwner)
         self._in_memory = owner
@@ -152,14 +156,16 @@ class HeldRuns:
     @contextlib.contextmanager
     def recording(self, execution: Execution, replay: Replay) -> Iterator[None]:
         """The block runs an execution."""
+        of_site = self._by_site[execution.site.function_name, execution.site.loop.node.lineno]
+        self._of_running_site = of_site
         try:
             yield
         except BaseException as error:
             # As for a single loop, an edit after the stop of a resumed run cannot be a repair.
             is_stop = not isinstance(error, Exception)
             is_refusal = type(error) in (OptionError, ResumeError)
-            if self._on_disk and not (is_refusal or (is_stop and self._resume)):
-                self._in_store(functools.partial(mark_parts, self._series, CUT, self._on_disk))
+            if of_site and not (is_refusal or (is_stop and self._resume)):
+                self._in_store(functools.partial(mark_parts, self._series, CUT, of_site))
             raise
         finally:
             if execution.is_held and not self._changes.by_loop:

@@ -144,6 +144,14 @@ def test_an_edit_after_a_typo_is_no_repair(cell: Cell, source: str) -> None:
     assert not cell.run(source, "--resume").error and cell.out[0][0] == 100
 
 
+def test_the_failure_of_one_loop_is_no_reason_to_edit_another(cell: Cell) -> None:
+    source = (
+        "first = [work({}, trial)[0] for trial in range(2)]\nout = [work(trial, 0)[0] for trial in first]"
+    )
+    assert cell.run(source.format("1.3")).error
+    assert not cell.run(source.format("2"), "--resume").error and cell.out == [200, 210]
+
+
 def test_a_line_below_the_loop_may_change_its_inputs(cell: Cell) -> None:
     source = "trials = [[2], [1], [0]]\nout = [work(1, trial[0]) for trial in trials]\ntrials.sort()\n"
     assert cell.run(f"{source}typo").kind == "NameError"

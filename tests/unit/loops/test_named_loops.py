@@ -251,6 +251,16 @@ def test_random_nests_are_equal_or_refused() -> None:
     assert collections.Counter(map(hostile_nests.outcome, range(20)))["equal"] >= 5
 
 
+def test_a_generator_expression_has_no_name() -> None:
+    with pytest.raises(OptionError, match="only with square brackets"):
+        new_notebook().run_loop("total = sum(solve(trial) for trial in range(3))", "trial")
+
+
+def test_a_comprehension_does_not_advise_its_own_name() -> None:
+    assert advised_line("out = [solve(trial) for trial in range(3)]") == ""
+    assert "--map trial" in advised_line("out = [[solve(trial) for trial in range(3)] for size in [1, 2]]")
+
+
 def advised_line(cell: str) -> str:
     """Return the advice of the card for the first loop of a cell."""
     notebook = new_notebook()
