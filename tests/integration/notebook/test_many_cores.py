@@ -124,8 +124,9 @@ mock.patch("rustray._maps.saved.lookup.describer.SLOW_SHARE", 1e9).start()
 mock.patch("rustray._maps.saved.lookup.map_values.LOOP_DELAY_S", 1e9).start()
 scores = []
 
-def count(items=scores):
-    return len(items)
+# The planner does not look into a compiled method, so only the comparison after the writes finds the list.
+def count(length=scores.__len__):
+    return length()
 """)
     loop = """%%remote --map --name scaled {}
 for a, b in itertools.product([1, 2], [1]):
@@ -136,6 +137,6 @@ for a, b in itertools.product([1, 2], [1]):
     finally:
         wide.run("mock.patch.stopall()")
     # These equal the changed variables, but the saved values belong to an empty list.
-    wide.run("scores = [0, 0]\ndef count(items=scores):\n    return len(items)")
+    wide.run("scores = [0, 0]\ndef count(length=scores.__len__):\n    return length()")
     wide.run(loop.format("--resume"))
     assert wide.run("scores[2]").value == "2"

@@ -145,11 +145,11 @@ def test_an_edit_after_a_typo_is_no_repair(cell: Cell, source: str) -> None:
 
 
 def test_the_failure_of_one_loop_is_no_reason_to_edit_another(cell: Cell) -> None:
-    source = (
-        "first = [work({}, trial)[0] for trial in range(2)]\nout = [work(trial, 0)[0] for trial in first]"
-    )
-    assert cell.run(source.format("1.3")).error
-    assert not cell.run(source.format("2"), "--resume").error and cell.out == [200, 210]
+    source = "first = [start(trial) for trial in range(2)]\nout = [work(size, 0)[0] for size in first]"
+    value_of(cell.notebook, "def start(trial): return 13 + trial")
+    assert "ZeroDivisionError" in cell.run(source, "--map size").error
+    value_of(cell.notebook, "def start(trial): return 20 + trial")
+    assert not cell.run(source, "--map size --resume").error and cell.out == [200, 210]
 
 
 def test_a_line_below_the_loop_may_change_its_inputs(cell: Cell) -> None:
