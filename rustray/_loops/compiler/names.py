@@ -18,11 +18,11 @@ from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.choice import likely_refusal, may_be_slow
-from rustray._loops.compiler.locate import LOOPS, all_candidates, for_line, target_names
+from rustray._loops.compiler.locate import LOOPS, Loop, all_candidates, for_line, target_names
 from rustray._loops.compiler.quick import count_inputs
 from rustray._loops.compiler.scope import BodyScope, Variables
 from rustray._loops.compiler.sites import Site, choose_sites, functions_called_by, options_in
-from rustray._loops.compiler.syntax import replaced, root_of, whole_lines
+from rustray._loops.compiler.syntax import calls_in, names_in, replaced, root_of, whole_lines
 from rustray._pickling.serialization.modules import is_local
 
 
@@ -79,12 +79,21 @@ def line_with(
             ]
         # The named loop itself may seed, so the search must not enter its function again.
         without_function = variables._replace(on_cluster={site.function_name: ()})
-        if _may_change_process(replaced(outer, [(site.loop.node, ast.Pass())]), statements, without_function):
+        outer = replaced(outer, [(site.loop.node, ast.Pass())])
+        if _may_change_process(outer, statements, without_function) or _may_be_steps(site.loop, outer):
             return ""
         if likely_refusal(site.loop, options_in(site.function, options, variables.space), variables):
             return ""
     others = ", and keep your other options" if len(options.given) > 1 else ""
     return f"`{' '.join(['%%remote --map', *options.loop_names])}`{others}."
+
+
+def _may_be_steps(loop: Loop, outer: list[ast.stmt]) -> bool:
+    """Return whether a loop ignores its inputs, and calls an object of the outer lines, as in `sim.step()`."""
+    read = {name.id for name in names_in(loop.node) if isinstance(name.ctx, ast.Load)}
+    methods = [call.func for call in calls_in(loop.node) if isinstance(call.func, ast.Attribute)]
+    receivers = {root_of(method) for method in methods if not guesses.QUICK_CALLS.fullmatch(method.attr)}
+    return read.isdisjoint(target_names(loop.statement)) and not receivers.isdisjoint(find_uses(outer).binds)
 
 
 def _may_change_process(lines: list[ast.stmt], statements: list[ast.stmt], variables: Variables) -> bool:

@@ -275,6 +275,7 @@ def advised_line(cell: str) -> str:
         NEST,
         "for size in [1, 2]:\n    out += experiment(size)",
         "for size in [1, 2]:\n    out += noisy(size)",
+        "for size in [1, 2]:\n    ys = []\n    for trial in range(3): ys.append(solve(np.random.rand()))",
         f"for size in [1, 2]:\n    time.sleep(0)\n    print(np.mean(size))\n{INNER}",
         "for size in [1, 2]:\n    xs = [k * 2 for k in range(size)]\n    out.append([solve(trial) for trial in xs])",
     ],
@@ -291,6 +292,7 @@ def test_the_card_knows_the_name_of_an_inner_loop(cell: str) -> None:
         f"    calendar.setfirstweekday(0)\n{INNER}",
         "    y = size\n    for trial in range(3): y = solve(y)\n    out.append(y)",
         "    for trial in range(3):\n        if solve(trial): break\n    out.append(trial)",
+        "    week = calendar.TextCalendar(size)\n    out.append([solve(week.getfirstweekday()) for trial in range(3)])",
         "    out.append(solve(sum([trial * 2 for trial in range(3)])))",
     ],
 )
