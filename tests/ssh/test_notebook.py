@@ -158,6 +158,7 @@ def test_a_named_nest_resumes_and_needs_the_laptop(notebook: LaptopNotebook) -> 
     assert assert_named_nest_resumes(notebook).card.count("while your computer sleeps") == 1
 
 
+@pytest.mark.usefixtures("with_numpy")
 def test_a_random_day(notebook: LaptopNotebook) -> None:
     notebook.ok(LOW_LIMIT)
     with contextlib.closing(Notebook()) as oracle:
