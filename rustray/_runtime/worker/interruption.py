@@ -15,13 +15,13 @@ import dis
 import signal
 import sys
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import FrameType
 
 from rustray._base.errors.task_error import is_rustray_file
 from rustray._base.system.programs import Programs
 from rustray._runtime.client.records import Running
-from rustray._runtime.fingerprints.files.events import current_observation
 from rustray._runtime.worker.channel import ResultSender
 
 
@@ -35,6 +35,7 @@ class Interruption:
 
     _inbox_lock: threading.RLock  # guards the moment when a task leaves the inbox and becomes `current`
     _own_lock: threading.RLock  # the lock of the client core; a thread that holds it is not interrupted
+    _before_raising: Callable[[], None] = lambda: None
     current: Running | None = None
     allowed: bool = False  # whether the user's code runs
     cancelled: int | None = None  # the number of the task to interrupt
@@ -117,8 +118,7 @@ class Interruption:
             return
         if self._own_lock._is_owned() or _is_entering_own_block(frame):  # type: ignore[attr-defined]
             return  # `tick` repeats the signal
-        if (observation := current_observation()) is not None:
-            observation.note_interrupt()
+        self._before_raising()
         if self.stopping:
             self.stopping = False  # interrupt only once, so that the task can clean up
             raise WorkerStopped(0)
