@@ -19,7 +19,7 @@ import textwrap
 
 from rustray._base.errors import OptionError
 from rustray._base.text.hidden_names import with_user_names
-from rustray._loops.kernel.replay import IN_TRY
+from rustray._loops.kernel.writes.replay import IN_TRY
 from rustray._loops.worker.guards import EARLIER_ITERATION
 from tests.support import changing_values, hidden_changes
 from tests.support.loops import assert_equal_variables, described

@@ -39,7 +39,7 @@ from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.compiler.sites import CellSites, Site
 from rustray._loops.compiler.syntax import names_in, write_of
 from rustray._loops.kernel.surroundings import with_hooks
-from rustray._loops.kernel.unaliased import is_progress_bar
+from rustray._loops.kernel.writes.unaliased import is_progress_bar
 from rustray._maps.failures import label
 from rustray._maps.random_numbers import Repeat, RepeatedElement
 from rustray._runtime.fingerprints.values.comparison import NOT_HASHED

@@ -31,8 +31,8 @@ from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.sites import CellSites
 from rustray._loops.compiler.syntax import names_in, write_of
 from rustray._loops.kernel.executions import Execution
-from rustray._loops.kernel.replay import Replay
-from rustray._loops.kernel.second_run import file_lengths, is_result, list_lengths
+from rustray._loops.kernel.writes.replay import Replay
+from rustray._loops.kernel.writes.second_run import file_lengths, is_result, list_lengths
 from rustray._maps.driver.spec import Owner
 from rustray._maps.loops.kind import LARGE_LOOP_BYTES, loop_of
 from rustray._maps.saved.owner import KEPT_AFTER_S, release_held

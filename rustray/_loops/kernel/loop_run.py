@@ -10,11 +10,11 @@ from typing import Any
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.wire.messages.queries import GetResources
 from rustray._loops.compiler.names import BetterName
-from rustray._loops.kernel.feeder import LoopFeeder
 from rustray._loops.kernel.held_runs import HeldRuns
-from rustray._loops.kernel.idle_cpus import IdleCpus
+from rustray._loops.kernel.inputs.feeder import LoopFeeder
+from rustray._loops.kernel.notes.idle_cpus import IdleCpus
+from rustray._loops.kernel.notes.short_iterations import SLOW_INPUTS, TOO_SHORT, LoopTimes, are_inputs_slow
 from rustray._loops.kernel.seeds import NotebookSeeds
-from rustray._loops.kernel.short_iterations import SLOW_INPUTS, TOO_SHORT, LoopTimes, are_inputs_slow
 from rustray._maps.driver.run import MapRun
 from rustray._maps.driver.spec import OwnerSite, RunSpec
 from rustray._maps.loops.kind import LARGE_LOOP_BYTES

@@ -26,20 +26,20 @@ from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.options import RemoteOptions
 from rustray._cells.worker_cell import compiled
 from rustray._integrations.ipykernel import kernel_shell
-from rustray._loops.kernel.cell_card import CellCards
 from rustray._loops.kernel.cell_driver import CellDriver
-from rustray._loops.kernel.cpu_share import with_cpu_share
-from rustray._loops.kernel.early_writes import EarlyWrites
-from rustray._loops.kernel.ending import ending_cell, raise_refusal, write_last_values
 from rustray._loops.kernel.executions import Execution
-from rustray._loops.kernel.handles import advising_on_handles
 from rustray._loops.kernel.held_runs import HeldRuns
+from rustray._loops.kernel.inputs.cpu_share import with_cpu_share
 from rustray._loops.kernel.loop_cell import CellElements, LoopCell
 from rustray._loops.kernel.loop_run import LoopRun, count_cpus
-from rustray._loops.kernel.output import output_in_order
-from rustray._loops.kernel.replay import Replay
-from rustray._loops.kernel.second_run import keeps_items
+from rustray._loops.kernel.notes.handles import advising_on_handles
+from rustray._loops.kernel.output.cell_card import CellCards
+from rustray._loops.kernel.output.foreground import output_in_order
 from rustray._loops.kernel.seeds import NotebookSeeds, kernel_history
+from rustray._loops.kernel.writes.early_writes import EarlyWrites
+from rustray._loops.kernel.writes.ending import ending_cell, raise_refusal, write_last_values
+from rustray._loops.kernel.writes.replay import Replay
+from rustray._loops.kernel.writes.second_run import keeps_items
 from rustray._loops.worker.async_cell import AsyncMappedCell
 from rustray._loops.worker.lastprivate import LastPrivate
 from rustray._loops.worker.mapped_cell import MappedCell

@@ -75,7 +75,7 @@ def test_the_oldest_unfinished_iteration_is_live(notebook: Notebook, gate: Gate)
 
 def test_the_card_names_the_input_and_a_stop_shows_the_waiting_output(notebook: Notebook, gate: Gate) -> None:
     notebook.run(
-        "from unittest import mock\nshort = mock.patch('rustray._loops.kernel.output.LONG_WAIT_S', 0)"
+        "from unittest import mock\nshort = mock.patch('rustray._loops.kernel.output.foreground.LONG_WAIT_S', 0)"
     )
     notebook.run("short.start()")
     cell = notebook.start("%%remote --map\nfor i in range(2):\n    print('begun', i)\n    wait()")

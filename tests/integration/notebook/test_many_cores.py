@@ -67,7 +67,7 @@ def test_the_share_reaches_neither_nested_tasks_nor_the_cache(wide: Notebook) ->
 
 def test_a_loop_that_leaves_its_share_unused_gets_a_note(wide: Notebook) -> None:
     wide.run(
-        "from unittest import mock\nmock.patch('rustray._loops.kernel.idle_cpus.LONG_ITERATION_S', 0).start()"
+        "from unittest import mock\nmock.patch('rustray._loops.kernel.notes.idle_cpus.LONG_ITERATION_S', 0).start()"
     )
     card = wide.run("%%remote --map\nfor a in [0.1]:\n    time.sleep(a)").card
     wide.run("mock.patch.stopall()")

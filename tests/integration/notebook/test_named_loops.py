@@ -229,14 +229,16 @@ def test_many_random_nests_fail_and_resume(notebook: Notebook, monkeypatch: pyte
 
 
 def test_the_card_says_if_the_executions_are_too_short(cell: Cell) -> None:
-    value_of(cell.notebook, "from rustray._loops.kernel import cell_card\ncell_card.MEASURED_S = 0")
+    value_of(cell.notebook, "from rustray._loops.kernel.output import cell_card\ncell_card.MEASURED_S = 0")
     shown = cell.run(NEST.format("range(12)"))
     value_of(cell.notebook, "cell_card.MEASURED_S = 5.0")
     assert shown.card.count("too short") == 1 and "write `%%remote --map`" in shown.card, shown.card
 
 
 def test_the_card_names_the_inner_loop_of_a_slow_input(notebook: Notebook, tmp_path: Path) -> None:
-    limits = "from rustray._loops.kernel import idle_cpus\nidle_cpus.IDLE_S, idle_cpus.LONG_ITERATION_S = {}"
+    limits = (
+        "from rustray._loops.kernel.notes import idle_cpus\nidle_cpus.IDLE_S, idle_cpus.LONG_ITERATION_S = {}"
+    )
     value_of(notebook, limits.format("0.5, 0.1"))
     gate = Gate(tmp_path / "gate")
     nest = f"for size in [1]:\n    for trial in range(8):\n        Gate(Path({str(gate.path)!r})).wait()"

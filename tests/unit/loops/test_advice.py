@@ -14,8 +14,8 @@ from rustray._base.model.options import TaskOptions
 from rustray._base.model.runs import RunUsage
 from rustray._cells.kernel.cell_inputs import names_in_inputs
 from rustray._loops.compiler.names import BetterName
-from rustray._loops.kernel.handles import advising_on_handles
-from rustray._loops.kernel.idle_cpus import IdleCpus
+from rustray._loops.kernel.notes.handles import advising_on_handles
+from rustray._loops.kernel.notes.idle_cpus import IdleCpus
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Report, RunningElement
 from rustray._maps.state import MapState

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rustray._integrations.thread_pools import open_variables
-from rustray._loops.kernel.cpu_share import NodeRoom, cpu_share
+from rustray._loops.kernel.inputs.cpu_share import NodeRoom, cpu_share
 
 
 @pytest.mark.parametrize(

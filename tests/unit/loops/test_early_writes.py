@@ -13,10 +13,10 @@ import pytest
 from rustray._base.errors import OptionError, RustRayError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.system.signals import signal_handlers
-from rustray._loops.kernel import replay as replay_module
-from rustray._loops.kernel.early_writes import EarlyWrites
 from rustray._loops.kernel.loop_cell import CellElements
-from rustray._loops.kernel.replay import rows_of
+from rustray._loops.kernel.writes import replay as replay_module
+from rustray._loops.kernel.writes.early_writes import EarlyWrites
+from rustray._loops.kernel.writes.replay import rows_of
 from rustray._loops.worker.mapped_cell import MappedCell
 from rustray._maps import progress
 from rustray._maps.loops.kind import LARGE_LOOP_BYTES, LoopKind
@@ -180,7 +180,7 @@ def test_the_stop_button_waits_until_the_writes_are_counted(monkeypatch: pytest.
         signal.raise_signal(signal.SIGINT)
 
     monkeypatch.setattr(replay_module, "_write_row", write_and_stop)
-    monkeypatch.setattr("rustray._loops.kernel.early_writes.PORTION_S", 60.0)
+    monkeypatch.setattr("rustray._loops.kernel.writes.early_writes.PORTION_S", 60.0)
     notebook = LargeLoops()
     with signal_handlers({signal.SIGINT: signal.default_int_handler}), pytest.raises(KeyboardInterrupt):
         notebook.run_loop(NEW + SUM)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rustray._loops.kernel import inputs
+from rustray._loops.kernel.inputs import loop_inputs as inputs
 from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.worker.lastprivate import LastPrivate
 from tests.support.loops_in_process import LocalNotebook, assert_like_plain

@@ -13,8 +13,8 @@ from rustray._loops.compiler.locate import find_candidates, read_loop
 from rustray._loops.compiler.names import better_name
 from rustray._loops.compiler.scope import Variables
 from rustray._loops.compiler.sites import CellSites, Site
-from rustray._loops.kernel.missing_map import ADVICE, MissingMap
-from rustray._loops.kernel.slow_lines import other_lines
+from rustray._loops.kernel.notes.missing_map import ADVICE, MissingMap
+from rustray._loops.kernel.notes.slow_lines import other_lines
 
 OPTIONS = RemoteOptions.from_parsed({})
 CELL = "data = load()\nfor x in xs: f(x)\nfor t in ts:\n    g(t)\nys = [g(y) for y in data]\ndf.apply(g)"

@@ -11,10 +11,10 @@ import cloudpickle
 from rustray._base.errors import OptionError, RustRayError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._cells.kernel.waiting import waiting_table
-from rustray._loops.kernel.early_writes import EarlyWrites
-from rustray._loops.kernel.ending import ending_cell, replay_run, write_last_values
 from rustray._loops.kernel.loop_cell import CellElements
-from rustray._loops.kernel.write_phases import Phase
+from rustray._loops.kernel.writes.early_writes import EarlyWrites
+from rustray._loops.kernel.writes.ending import ending_cell, replay_run, write_last_values
+from rustray._loops.kernel.writes.phases import Phase
 from rustray._loops.worker.mapped_cell import MappedCell
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Outcome, Piece, Status

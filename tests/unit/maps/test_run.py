@@ -19,7 +19,7 @@ import pytest
 import rustray
 from rustray._base.errors.error_packing import pack_error
 from rustray._base.model.options import TaskOptions
-from rustray._loops.kernel import feeder as loop_feeder
+from rustray._loops.kernel.inputs import feeder as loop_feeder
 from rustray._loops.kernel.loop_run import LoopRun
 from rustray._maps import progress
 from rustray._maps.driver import feeder

@@ -19,9 +19,9 @@ from rustray._base.text.hidden_names import is_hidden
 from rustray._cells.kernel.replays import quoted
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.plan import LoopPlan
-from rustray._loops.kernel.inputs import LoopInputs
-from rustray._loops.kernel.replay import Replay, rows_of
-from rustray._loops.kernel.write_phases import Phase
+from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
+from rustray._loops.kernel.writes.phases import Phase
+from rustray._loops.kernel.writes.replay import Replay, rows_of
 from rustray._maps.loops.kind import LARGE_LOOP_BYTES
 from rustray._maps.state import MISSING, MapState
 

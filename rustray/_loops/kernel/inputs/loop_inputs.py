@@ -18,7 +18,7 @@ from rustray._loops.compiler.induction import InductionVariable
 from rustray._loops.compiler.plan import InputRules, LoopPlan
 from rustray._loops.compiler.scope import UNKNOWN
 from rustray._loops.compiler.syntax import refusal
-from rustray._loops.kernel.for_line import Evaluator, LiveIterable, variables_of
+from rustray._loops.kernel.inputs.for_line import Evaluator, LiveIterable, variables_of
 from rustray._loops.read_only import ReadOnlyVariables
 from rustray._maps.driver.inputs import Inputs
 from rustray._values.encoding import constant_size

@@ -17,9 +17,9 @@ from rustray._cells.kernel.waiting import LoopVariables, waiting_table
 from rustray._cells.variables.records import Reason, WaitingSummary
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.compiler.scope import UNKNOWN
-from rustray._loops.kernel.inputs import LoopInputs
-from rustray._loops.kernel.replay import Replay
-from rustray._loops.kernel.second_run import file_of, is_result
+from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
+from rustray._loops.kernel.writes.replay import Replay
+from rustray._loops.kernel.writes.second_run import file_of, is_result
 from rustray._loops.worker.lastprivate import LastPrivate
 from rustray._runtime.fingerprints.values.comparison import listed
 

@@ -29,7 +29,7 @@ from rustray._loops.compiler.syntax import (
     called_name,
     write_of,
 )
-from rustray._loops.kernel.ordered import LateRefusal
+from rustray._loops.kernel.writes.ordered import LateRefusal
 from rustray._loops.worker.snapshots import (
     CONTAINERS,
     ChangedLater,

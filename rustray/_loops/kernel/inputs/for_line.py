@@ -33,8 +33,8 @@ from rustray._integrations.registry import describe_iterable, find_wrapper, inte
 from rustray._loops.compiler.effects import is_output
 from rustray._loops.compiler.scope import names_used_by
 from rustray._loops.compiler.syntax import names_in, refusal
-from rustray._loops.kernel.ordered import LateRefusal
-from rustray._loops.kernel.unaliased import is_progress_bar
+from rustray._loops.kernel.writes.ordered import LateRefusal
+from rustray._loops.kernel.writes.unaliased import is_progress_bar
 from rustray._maps.driver.inputs import is_stored, length_of
 from rustray._values.digests import digest
 from rustray._values.inventory import has_identity, objects_in

@@ -18,7 +18,7 @@ from rustray._base.model.runs import CellPart
 from rustray._base.text import counted, short_duration
 from rustray._base.text.hidden_names import with_user_names
 from rustray._integrations.ipykernel import is_console
-from rustray._loops.kernel.idle_cpus import GAIN
+from rustray._loops.kernel.notes.idle_cpus import GAIN
 from rustray._maps import progress
 from rustray._maps.driver.card import NEWS_S, MapCard
 from rustray._maps.loops.kind import loop_of

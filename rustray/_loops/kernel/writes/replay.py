@@ -19,15 +19,15 @@ from rustray._base.text import counted
 from rustray._cells.kernel.replays import PendingWrites, quoted
 from rustray._loops.compiler.notes import note_lost_gradient
 from rustray._loops.compiler.plan import LoopPlan
-from rustray._loops.kernel.file_order import OrderedFiles
-from rustray._loops.kernel.inputs import LoopInputs
-from rustray._loops.kernel.ordered import LateRefusal, OrderedLines
-from rustray._loops.kernel.originals import Originals
-from rustray._loops.kernel.receivers import RECEIVER_NAMES, with_receiver
-from rustray._loops.kernel.second_run import file_lengths, is_result, list_lengths
-from rustray._loops.kernel.slow_lines import LineTimes, ordered_lines, watching
-from rustray._loops.kernel.unaliased import is_memory_map
-from rustray._loops.kernel.write_phases import Event, Obstacle, Phase, WriteState
+from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
+from rustray._loops.kernel.notes.slow_lines import LineTimes, ordered_lines, watching
+from rustray._loops.kernel.writes.file_order import OrderedFiles
+from rustray._loops.kernel.writes.ordered import LateRefusal, OrderedLines
+from rustray._loops.kernel.writes.originals import Originals
+from rustray._loops.kernel.writes.phases import Event, Obstacle, Phase, WriteState
+from rustray._loops.kernel.writes.receivers import RECEIVER_NAMES, with_receiver
+from rustray._loops.kernel.writes.second_run import file_lengths, is_result, list_lengths
+from rustray._loops.kernel.writes.unaliased import is_memory_map
 from rustray._loops.read_only import ReadOnlyColumns, ReadOnlyVariables
 from rustray._loops.worker.write_log import KERNEL_NAME
 from rustray._maps.loops.kind import loop_of

@@ -13,10 +13,10 @@ from rustray._cells.kernel.replays import is_complete, quoted
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.map_owner import saved_runs_of
 from rustray._loops.compiler import guesses
-from rustray._loops.kernel.early_writes import EarlyWrites
-from rustray._loops.kernel.ordered import LateRefusal
-from rustray._loops.kernel.replay import EarlierRun, Replay, RunWrites, rows_of
-from rustray._loops.kernel.second_run import file_of, is_result, unwritten_with_files
+from rustray._loops.kernel.writes.early_writes import EarlyWrites
+from rustray._loops.kernel.writes.ordered import LateRefusal
+from rustray._loops.kernel.writes.replay import EarlierRun, Replay, RunWrites, rows_of
+from rustray._loops.kernel.writes.second_run import file_of, is_result, unwritten_with_files
 from rustray._maps.loops.kind import loop_of
 from rustray._maps.records import MAX_GAPS, Refusal, Status
 from rustray._maps.state import MISSING, MapState

@@ -13,7 +13,7 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 
-from rustray._loops.kernel.ordered import Step
+from rustray._loops.kernel.writes.ordered import Step
 from rustray._loops.worker.file_order import LaterUses, OpenFiles, open_outputs, position_in
 from rustray._runtime.fingerprints.files.element_files import is_of_user
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer

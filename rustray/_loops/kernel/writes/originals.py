@@ -20,8 +20,8 @@ from rustray._cells.cell_input import CellInput
 from rustray._integrations.random_numbers import is_generator
 from rustray._loops.advice import cannot_put_back, for_changed_inputs
 from rustray._loops.compiler.plan import LoopPlan
-from rustray._loops.kernel.inputs import LoopInputs
-from rustray._loops.kernel.ordered import LateRefusal
+from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
+from rustray._loops.kernel.writes.ordered import LateRefusal
 from rustray._loops.scratch import Scratch, read_without_scratch, without_scratch
 from rustray._maps.driver.inputs import Inputs
 from rustray._maps.state import MISSING, MapState

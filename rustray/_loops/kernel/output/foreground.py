@@ -22,8 +22,8 @@ from collections.abc import Iterator
 from rustray._base.text import counted
 from rustray._base.wire.messages.tasks import IterationsEnded, IterationsRestarted, Notice, Printed
 from rustray._integrations.ipykernel import kernel_shell
-from rustray._loops.kernel.reorder_buffer import MAX_WAITING_BYTES, Entry, Position, ReorderBuffer
-from rustray._loops.kernel.transcript import LoopTranscript, Pace, as_messages
+from rustray._loops.kernel.output.reorder_buffer import MAX_WAITING_BYTES, Entry, Position, ReorderBuffer
+from rustray._loops.kernel.output.transcript import LoopTranscript, Pace, as_messages
 from rustray._maps.records import Status
 from rustray._maps.state import MapState
 from rustray._runtime.console import cells, output
