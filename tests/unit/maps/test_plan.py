@@ -42,6 +42,22 @@ def test_a_slow_check_makes_batches_longer_and_large_values_make_them_shorter() 
     assert take(plan).size == 4
 
 
+def sizes_with_a_slow_check(count: int) -> list[int]:
+    plan = warm(count, element_s=0.02)
+    plan.check_s = 0.2
+    sizes = []
+    while plan.waiting:
+        batch = take(plan, workers=2)
+        sizes.append(batch.size)
+        plan.on_outcome(batch, batch.size, 0.02 * batch.size)
+    return sizes
+
+
+def test_a_slow_check_gives_each_worker_one_batch_of_a_short_map_but_a_long_map_still_has_a_tail() -> None:
+    assert sizes_with_a_slow_check(240) == [120, 119]
+    assert sizes_with_a_slow_check(2400)[-4:] == [150, 75, 37, 37]
+
+
 def test_batches_grow_when_no_further_worker_arrives_and_shrink_towards_the_end() -> None:
     plan = warm(20_000, 0.01)
     plan.on_workers(64, now=1.0)
