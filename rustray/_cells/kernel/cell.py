@@ -17,7 +17,6 @@ from rustray._runtime.client.scheduling_classes import key_of
 from rustray._runtime.fingerprints import Uncacheable
 from rustray._runtime.fingerprints.values.comparison import COLLECTED
 from rustray._runtime.fingerprints.values.fingerprints import Subject
-from rustray._runtime.fingerprints.values.parts import Unread
 
 FIRST_LINE_CHARS = 40
 
@@ -47,8 +46,10 @@ class Cell(NamedTuple):
         """Complete the input. `name` is the name in the cache, and `kind` is the class that runs the cell."""
         cell = self.input
         values: dict[str, object] = {"-o": cell.wanted, "the seed": options.seed}
-        if cell.body:
-            values[COLLECTED] = cell.body.form  # a saved value writes into the variables that its code had
+        if cell.loop:
+            values[COLLECTED] = (
+                cell.loop.body.form
+            )  # a saved value writes into the variables that its code had
             # Version 0.10 has also saved runs of `--map 'x in xs'`, whose rows have no writes.
             values["-o"] = cell.wanted, "with writes"
         is_cached = cell.rules and cell.rules.cache
@@ -56,11 +57,11 @@ class Cell(NamedTuple):
             # A background cell returns neither settings nor random states, so its results cannot replace the others.
             values["the option -b"] = not cell.is_blocking
         code = ""
-        if cell.target or is_cached:  # other cells are never compared
-            code = ast.unparse(cell_tree(cell.source, cell.file, cell.target, cell.body))
-            if cell.body:
+        if cell.loop or is_cached:  # other cells are never compared
+            code = ast.unparse(cell_tree(cell.source, cell.file, cell.loop))
+            if cell.loop:
                 # The hash ignores comments, and a string would count as a use of the variables that it names.
-                code += "".join(f"\n{text.splitlines()[0].encode()!r}" for text in cell.body.texts)
+                code += "".join(f"\n{text.splitlines()[0].encode()!r}" for text in cell.loop.body.texts)
         subject = Subject(
             name=name,
             is_named=is_named,
@@ -70,14 +71,13 @@ class Cell(NamedTuple):
             settings=read_settings(),
             depends_on=options.dependencies(spreads=False),
             ignore=options.ignore,
-            unread=Unread(cell.space, cell.own, cell.stand_ins),
         )
         return Work(
             subject=subject,
             shared=cell.variables,
             build=cell.pack(kind),
             content=content_hash(cell),
-            cell=compiled(cell.source, cell.file, cell.target, cell.body),
+            cell=compiled(cell.source, cell.file, cell.loop),
         )
 
 
@@ -102,7 +102,7 @@ def _hashed_variables(cell: CellInput) -> dict[str, object]:
 
 def content_hash(cell: CellInput) -> bytes:
     """Return a hash of the code, independent of the cell's number. It identifies the expected run times."""
-    content = repr((cell.source.strip(), cell.wanted, cell.target))
+    content = repr((cell.source.strip(), cell.wanted, cell.loop.target if cell.loop else ""))
     return key_of(content.encode(errors="surrogateescape"))
 
 

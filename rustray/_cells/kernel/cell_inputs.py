@@ -59,11 +59,11 @@ def _aliases(shell: InteractiveShell, cell: CellInput) -> dict[str, object]:
 
 def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput, of_inputs: set[str]) -> None:
     """Add the variables of a cell with `--map`. The formulas and the code in its inputs may read `of_inputs`."""
-    assert cell.body is not None
-    own = cell.own
+    assert cell.loop is not None
+    own = cell.loop.own
     reads = [name for name in code.reads if name not in own]
     mentions = _mentions(shell, code) | (of_inputs - own)
-    mentions = mentions.difference(cell.body.written_names)
+    mentions = mentions.difference(cell.loop.body.written_names)
     # Each element needs its own stream of a random generator. Only the kernel can provide these.
     while with_generators := {
         name: group

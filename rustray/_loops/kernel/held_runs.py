@@ -209,7 +209,7 @@ class HeldRuns:
     def older(self, names: Iterable[str], replay: Replay) -> list[str]:
         """Return those of these variables of a loop that share an object with a variable from before the cell."""
         space = self._space
-        written = [name for name in names if name not in replay.new_variables and not is_hidden(name)]
+        written = [name for name in names if name not in replay.start.new_variables and not is_hidden(name)]
         return [name for name in written if is_result(space.get(name)) and self._is_older([name])]
 
     def _is_older(self, names: Iterable[str]) -> bool:
@@ -219,12 +219,12 @@ class HeldRuns:
         """Describe a change that `_measure` may not show, because the loop has another name for the object."""
         function = execution.site.function_name
         loop = f"the loop of `{function}`" if function else "its loop"
-        if replay.has_changed_inputs:
+        if replay.originals.has_changed_inputs:
             search = ReadSearch(self._space, {})
             search.add_names(name.id for name in names_in(execution.site.loop.statement.iter))
             if self._is_older(search.names | replay.plan.sliced):
                 return f"{loop} has changed its inputs"
-        if replay.written or replay.writes.has_failed:
+        if replay.has_begun:
             names = set(replay.plan.growing).intersection(replay.plan.body.collected)
             if not function:
                 names = {name for name in names if name not in self._growing and not self._is_list(name)}

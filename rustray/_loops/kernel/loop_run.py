@@ -27,18 +27,10 @@ def count_cpus(session: Session) -> float:
 
 
 class LoopRun(MapRun):
-    """The run of a plain loop. For `inner_name`, see `Execution`.
-
-    Attributes
-    ----------
-    write_early
-        It is called after each report, and returns whether it has more to write. If it calls `MapState.set_written` for
-        large values, the owner drops these too. An iteration that a debugger repeats has None.
-    """
+    """The run of a plain loop. For `inner_name`, see `Execution`."""
 
     feeder_class = LoopFeeder
     _feeder: LoopFeeder
-    write_early: Callable[[], bool] | None = None
 
     def __init__(
         self,
@@ -60,8 +52,19 @@ class LoopRun(MapRun):
         if isinstance(seeds := spec.work.global_seeds, NotebookSeeds):
             seeds.begin(self.state, is_blocking=self._block)
 
+    def run(
+        self, use_values: Callable[[], None] = lambda: None, *, on_rows: Callable[[], bool] | None = None
+    ) -> None:
+        """Run the loop, and call `on_rows` after each report. An iteration that a debugger repeats has no `on_rows`.
+
+        That function returns whether it has more to write. If it calls `MapState.set_written` for large values, the
+        job drops these too.
+        """
+        self._on_rows = on_rows
+        super().run(use_values)
+
     def _follow(self) -> None:
-        if self.write_early is None or not self._block:
+        if self._on_rows is None or not self._block:
             super()._follow()
             return
         state = self.state
@@ -70,7 +73,7 @@ class LoopRun(MapRun):
         try:
             while state.report.status is Status.RUNNING:
                 before = loop.written, loop.is_written_early
-                has_more = self.write_early()
+                has_more = self._on_rows()
                 # The job keeps small values for the next kernel.
                 is_large = state.result_bytes >= LARGE_LOOP_BYTES
                 if is_large and (loop.written, loop.is_written_early) != before:
@@ -110,8 +113,8 @@ class LoopRun(MapRun):
 
     def _stop_after(self, error: BaseException) -> None:
         super()._stop_after(error)
-        if self.write_early and not isinstance(error, OptionError | ResumeError):
-            self.write_early()
+        if self._on_rows and not isinstance(error, OptionError | ResumeError):
+            self._on_rows()
 
     def _drop_results(self) -> None:
         held, self._held = self._held, None
@@ -121,5 +124,5 @@ class LoopRun(MapRun):
             super()._drop_results()
 
     def _end(self, problem: BaseException | None) -> None:
-        self.write_early = None  # it keeps variables alive, and a traceback may keep this object
+        self._on_rows = None  # it keeps variables alive, and a traceback may keep this object
         super()._end(problem)

@@ -20,12 +20,12 @@ from rustray._cells.duplicates import DuplicateRunError
 from rustray._cells.kernel.cell import Cell, cell_id, cell_number
 from rustray._cells.kernel.named_cells import named_cells
 from rustray._cells.kernel.process_state import note_mlflow_run, note_pyro_parameters, note_settings
-from rustray._cells.kernel.replays import Replays
 from rustray._cells.kernel.uploads import showing_upload
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.options import RemoteOptions
 from rustray._cells.worker_cell import compiled
 from rustray._integrations.ipykernel import kernel_shell
+from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.cell_driver import CellDriver
 from rustray._loops.kernel.executions import Execution
 from rustray._loops.kernel.held_runs import HeldRuns
@@ -36,14 +36,12 @@ from rustray._loops.kernel.notes.handles import advising_on_handles
 from rustray._loops.kernel.output.cell_card import CellCards
 from rustray._loops.kernel.output.foreground import output_in_order
 from rustray._loops.kernel.seeds import NotebookSeeds, kernel_history
-from rustray._loops.kernel.writes.early_writes import EarlyWrites
-from rustray._loops.kernel.writes.ending import ending_cell, raise_refusal, write_last_values
-from rustray._loops.kernel.writes.replay import Replay
+from rustray._loops.kernel.writes.owner import Writes, raise_refusal
 from rustray._loops.kernel.writes.second_run import keeps_items
+from rustray._loops.scratch import stand_ins
 from rustray._loops.worker.async_cell import AsyncMappedCell
 from rustray._loops.worker.lastprivate import LastPrivate
 from rustray._loops.worker.mapped_cell import MappedCell
-from rustray._loops.worker.write_log import Body
 from rustray._maps.driver.card import MapCard
 from rustray._maps.driver.new_run import new_run
 from rustray._maps.driver.options import MapOptions
@@ -55,6 +53,7 @@ from rustray._maps.results import MapResults
 from rustray._maps.state import MapState
 from rustray._maps.worker.shared import Build
 from rustray._runtime.client.session import Session, current
+from rustray._runtime.fingerprints.values.parts import Unread
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -75,13 +74,16 @@ async def run_loop_cell(
     )
 
     def run_iterations(elements: CellElements) -> LastPrivate | None:
-        execution = elements.execution
+        execution, replay = elements.execution, elements.replay
         assert execution
-        note_settings(shell, elements.code)
-        note_mlflow_run(elements.code, shell.user_ns)
-        note_pyro_parameters(elements.code, shell.user_ns, name)
+        of_workers = elements.plan.code
+        note_settings(shell, of_workers)
+        note_mlflow_run(of_workers, shell.user_ns)
+        note_pyro_parameters(of_workers, shell.user_ns, name)
         start = functools.partial(_new_run, shell, execution, name=name, source=code.source)
-        if execution.repeated is not None:  # the user may have connected to another cluster since
+        if (
+            replay is None
+        ):  # a debugger repeats an iteration. The user may have connected to another cluster since
             _repeat_iteration(
                 functools.partial(start, session=current(), cards=CellCards(), held=None), elements
             )
@@ -90,7 +92,7 @@ async def run_loop_cell(
         if "seed" not in options.given:
             elements = elements._replace(seeds=seeds)
         start = functools.partial(start, session=session, cards=cards, held=held)
-        with advising_on_handles(), seeds.advancing(), held.recording(execution, elements.replay):
+        with advising_on_handles(), seeds.advancing(), held.recording(execution, replay):
             results = run_map(shell, start, name, elements, execution)
         if options.loop_names and (problem := cards.lack_of_gain(lambda: count_cpus(session))):
             line = driver.line_without(execution.site)
@@ -169,9 +171,11 @@ def _starting(
 def _work(
     shell: InteractiveShell,
     cell: Cell,
+    plan: LoopPlan,
     execution: Execution,
     kind: Build,
     map_options: MapOptions,
+    *,
     source: str,
 ) -> Work:
     """Describe the loop under the names by which the cache and resume find it. Its number changes with each run."""
@@ -187,7 +191,8 @@ def _work(
     if identity := execution.identity:  # the cache compares no names
         values = {**subject.values, "the execution": identity}
         subject = dataclasses.replace(subject, execution=identity, values=values)
-    return dataclasses.replace(work, subject=dataclasses.replace(subject, is_loop=True))
+    unread = Unread(shell.user_ns, plan.own, stand_ins(shell.user_ns, plan.body.loop.scratch))
+    return dataclasses.replace(work, subject=dataclasses.replace(subject, is_loop=True, unread=unread))
 
 
 def _source_name(source: str) -> str:
@@ -216,7 +221,8 @@ def _new_run(
 ) -> LoopRun:
     """Check the options, get the inputs, and take the snapshot. `source` is that of the cell with the magic."""
     options, repeated = execution.options, execution.repeated
-    cell = Cell(elements.code, name, elements.input, elements.line, elements.description)
+    plan = elements.plan
+    cell = Cell(plan.code, name, elements.input, elements.line, elements.description)
     given = {**options.map_options, "block": cell.input.is_blocking}
     if "depends_on" in given:
         given["depends_on"] = [_dependency(shell, word) for word in given["depends_on"]]
@@ -233,13 +239,11 @@ def _new_run(
     )
     inputs = elements.inputs()
     inputs.shared = cell.input.globals_for_inputs()
-    replay = elements.replay
-    if replay.originals is not None:
-        variables = replay.originals.variables.roots
-        replay.originals.doubted = [name for name in variables if _may_differ(name, map_options)]
     inputs.holds_errors = True
-    inputs.names_last = bool(cell.input.lastprivate)
-    code = compiled(cell.input.source, cell.input.file, cell.input.target, cell.input.body)
+    loop = cell.input.loop
+    assert loop
+    inputs.names_last = bool(loop.lastprivate)
+    code = compiled(cell.input.source, cell.input.file, loop)
     has_await = code.co_flags & inspect.CO_COROUTINE
     # The worker of an async map ends with the map, and a debugger needs it.
     is_async = bool(has_await) and repeated is None
@@ -247,26 +251,33 @@ def _new_run(
     if map_options.block and not is_async and "num_cpus" not in options.task_options:
         task_options = with_cpu_share(session, task_options, inputs.expected)
     cell_class = AsyncMappedCell if is_async else MappedCell
-    work = _work(shell, cell, execution, cell_class, map_options, source)
-    identity = elements.replay.identity = work.subject.identity
-    writes = replay.planned(shell.user_ns)
-    if held and execution.identity:  # the earlier executions have filled the lists that the cell creates
-        writes = writes._replace(lists={key: writes.lists[key] for key in held.older(writes.lists, replay)})
-    elif map_options.resume:
-        sources = replay.inputs.sources if replay.inputs else ()
-        waiting_table(shell.user_ns).replays.check_resume(identity, {*replay.plan.growing, *sources})
-    work = dataclasses.replace(work, writes=writes)
+    work = _work(shell, cell, plan, execution, cell_class, map_options, source=source)
+    identity = work.subject.identity
+    if replay := elements.replay:
+        replay.identity = identity
+        variables = replay.originals.variables.roots
+        replay.originals.doubted = [name for name in variables if _may_differ(name, map_options)]
+        writes = replay.planned(shell.user_ns)
+        if held and execution.identity:  # the earlier executions have filled the lists that the cell creates
+            writes = writes._replace(
+                lists={key: writes.lists[key] for key in held.older(writes.lists, replay)}
+            )
+        elif map_options.resume:
+            waiting_table(shell.user_ns).replays.check_resume(
+                identity, {*plan.growing, *replay.inputs.sources}
+            )
+        work = dataclasses.replace(work, writes=writes)
     if elements.seeds:
         elements.seeds.choose(identity, cell.input, has_await=is_async)
         work = dataclasses.replace(work, global_seeds=elements.seeds)
     outputs = _outputs(cell)
     kind = LoopKind(
         cell.loop,
-        elements.body.collected,
+        plan.body.collected,
         elements.created,
         execution.site.function_name,
         has_only_writes=len(outputs) == 1,
-        keeps_items=keeps_items(shell.user_ns, elements.body.collected, replay.plan.write_lines),
+        keeps_items=keeps_items(shell.user_ns, plan.body.collected, plan.write_lines),
         is_held=execution.is_held and held is not None,
         part=cards.next_part() if execution.identity else CellPart(),
         outer=execution.outer,
@@ -296,30 +307,6 @@ def _new_run(
     )
 
 
-def _add_replay(replays: Replays, state: MapState, replay: Replay, options: RemoteOptions) -> None:
-    replay.is_in_background = options.background
-    if not options.background:
-        replay.on_guard = state.loop.guard_snapshot
-    replays.add(state, replay)
-    state.loop.use_originals(replay.originals)
-    state.loop.can_write_later = not replay.needs_block
-
-
-@contextlib.contextmanager
-def _showing_output(state: MapState, replay: Replay, body: Body) -> Iterator[None]:
-    """Let a loop in the foreground show its output in order. A background loop labels its lines."""
-    if replay.is_in_background:
-        yield
-        return
-    with output_in_order(state, follows_replay=body.has_ordered_output) as output:
-        if body.has_ordered_output:
-            replay.show_output = output.reach
-        try:
-            yield
-        finally:
-            replay.show_output = None
-
-
 def _repeat_iteration(start: Callable[[CellElements], LoopRun], elements: CellElements) -> None:
     """Run an iteration for a debugger. Its writes are not replayed."""
     with advising_on_handles():
@@ -341,25 +328,24 @@ def run_map(
     options = execution.options
     wanted = options.wanted
     block = not options.background
-    replays = waiting_table(shell.user_ns).replays
+    replay = elements.replay
+    assert replay
     try:
         run = start(elements)
     except DuplicateRunError as error:
-        replays.note_repeated(error.own_run)
+        waiting_table(shell.user_ns).replays.note_repeated(error.own_run)
         raise
     elements.input.variables.clear()  # the traceback of a failed cell keeps this frame
     state = run.state
     for note in elements.notes:
         state.note(note)
-    if execution.identity and elements.replay.is_on_server:
+    if execution.identity and replay.start.is_on_server:
         state.note(NEEDS_KERNEL)
-    replay = elements.replay
-    _add_replay(replays, state, replay, options)
-    early = EarlyWrites(state, replay, shell.user_ns)
-    run.write_early = early.step
+    # A background loop labels the lines of its output instead.
+    in_order = output_in_order(state, follows_replay=replay.plan.body.has_ordered_output)
     try:
-        with ending_cell(state, replay, shell.user_ns), _showing_output(state, replay, elements.body):
-            run.run(functools.partial(write_last_values, state, early, shell.user_ns))
+        with Writes(state, replay, shell.user_ns) as writes, in_order if block else contextlib.nullcontext():
+            run.run(writes.on_end, on_rows=writes.on_rows)
     finally:
         results = _results(state, 0, options)
         is_named = options.name is not None and not execution.identity  # a part must not look like the whole

@@ -15,12 +15,11 @@ from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.system.signals import signal_handlers
 from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.kernel.writes import replay as replay_module
-from rustray._loops.kernel.writes.early_writes import EarlyWrites
-from rustray._loops.kernel.writes.replay import rows_of
+from rustray._loops.kernel.writes.owner import Writes
 from rustray._loops.worker.mapped_cell import MappedCell
 from rustray._maps import progress
 from rustray._maps.loops.kind import LARGE_LOOP_BYTES, LoopKind
-from rustray._maps.records import Layout, Outcome, Piece
+from rustray._maps.records import Layout, Outcome, Piece, Status
 from rustray._maps.state import MapState
 from tests.support.loops_in_process import LocalNotebook, assert_like_plain
 
@@ -35,32 +34,31 @@ class LargeLoops(LocalNotebook):
     failing: int | None = None
 
     def _run_map(self, elements: CellElements) -> None:
-        assert elements.replay and elements.input.body
+        assert elements.replay
         inputs = list(elements.inputs().peek())
         build = elements.input.pack(MappedCell)
         worker = build(cloudpickle.loads(cloudpickle.dumps(elements.input.variables)))
         outputs = "value", *elements.input.wanted
-        kind = LoopKind("for", elements.body.collected, has_only_writes=len(outputs) == 1)
+        kind = LoopKind("for", elements.plan.body.collected, has_only_writes=len(outputs) == 1)
         layout = Layout("sum", 4, outputs=outputs, kind=kind)
         self.state = MapState(layout, started=0.0)
         self.state.add_inputs(inputs)
-        self.replay = elements.replay
         self.progress = []
-        early = EarlyWrites(self.state, self.replay, self.space)
-        for index in 1, 0, 2, 3:
-            outcome = Outcome([worker(inputs[index])], array("d", [0.0]), size=10 * LARGE_LOOP_BYTES)
-            errors = {index: pack_system_error(RustRayError("failed"))} if index == self.failing else {}
-            self.state.add_piece(Piece([index], outcome, 0, errors), outcome)
-            while early.step():
-                pass
-            self.progress.append(self.state.loop.written)
-        if self.state.errors:
-            self.replay.postpone(rows_of(self.state, "sum", ()), self.space)
-            raise RustRayError("failed")
-        self.get()
+        with Writes(self.state, elements.replay, self.space) as writes:
+            for index in 1, 0, 2, 3:
+                outcome = Outcome([worker(inputs[index])], array("d", [0.0]), size=10 * LARGE_LOOP_BYTES)
+                errors = {index: pack_system_error(RustRayError("failed"))} if index == self.failing else {}
+                self.state.add_piece(Piece([index], outcome, 0, errors), outcome)
+                while writes.on_rows():
+                    pass
+                self.progress.append(self.state.loop.written)
+            if self.state.errors:
+                raise RustRayError("failed")
+            self.state.stop_following(Status.DONE)
+            writes.on_end()
 
     def get(self) -> None:
-        self.replay.run(rows_of(self.state, "sum", range(self.state.loop.written, 4)), self.space)
+        Writes.get(self.state, self.space, "sum")
 
 
 @pytest.fixture(autouse=True)
@@ -180,7 +178,7 @@ def test_the_stop_button_waits_until_the_writes_are_counted(monkeypatch: pytest.
         signal.raise_signal(signal.SIGINT)
 
     monkeypatch.setattr(replay_module, "_write_row", write_and_stop)
-    monkeypatch.setattr("rustray._loops.kernel.writes.early_writes.PORTION_S", 60.0)
+    monkeypatch.setattr("rustray._loops.kernel.writes.owner.PORTION_S", 60.0)
     notebook = LargeLoops()
     with signal_handlers({signal.SIGINT: signal.default_int_handler}), pytest.raises(KeyboardInterrupt):
         notebook.run_loop(NEW + SUM)

@@ -467,8 +467,6 @@ def test_an_error_of_a_loops_iterator_waits_for_the_earlier_writes(
 
     run = run_over(session, WorkingOwner(), values(), loop=loop, outputs=())
     state = run.state
-    if isinstance(run, LoopRun):
-        run.write_early = write_one
     with pytest.raises(error, match="no more inputs"):
-        run.run()
+        run.run(on_rows=write_one) if isinstance(run, LoopRun) else run.run()
     assert state.loop.written == written and not state.is_success

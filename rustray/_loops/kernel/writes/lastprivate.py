@@ -73,11 +73,11 @@ def remove_after_refusal(space: dict[str, Any], name: str, replay: Replay) -> st
     An older variable has other data too, and a `finally` may still need a file. So these are only named.
     """
     plan = replay.plan
-    if not (replay.written or replay.writes.has_failed):
+    if not replay.has_begun:
         return ""
     written = {variable for variable in space.keys() & plan.body.written_names if is_result(space[variable])}
     files = {variable: file for variable in written if (file := file_of(space[variable])) is not None}
-    older = written.intersection(plan.body.collected) - replay.new_variables - files.keys()
+    older = written.intersection(plan.body.collected) - replay.start.new_variables - files.keys()
     removed = sorted(
         variable for variable in written - older - files.keys() if not variable.startswith("__cell")
     )
@@ -91,7 +91,7 @@ def remove_after_refusal(space: dict[str, Any], name: str, replay: Replay) -> st
         )
     if older:
         sentences.append(f"Do not use the present values of {quoted(sorted(older))}.")
-    if paths := sorted({str(file.name) for file in files.values()} | replay.written_paths):
+    if paths := sorted({str(file.name) for file in files.values()}.union(replay.footprint.paths)):
         sentences.append(f"Do not use the new content of {listed(paths)}.")
     return " ".join(sentences)
 

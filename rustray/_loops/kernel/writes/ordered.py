@@ -52,11 +52,12 @@ class OrderedLines:
         The variables of the workers. An ordered line must never read the notebook's older values of them.
     outside, inputs
         The notebook's variables at the start of the run, and those of the `for` line for an index.
+    show_output
+        Shows the workers' output up to an iteration and a number of its ordered lines. It is None if no ordered line
+        can print or display.
 
     Attributes
     ----------
-    show_output
-        See `Replay.show_output`.
     later_uses
         The files that workers have used after ordered lines, by iteration.
     """
@@ -69,7 +70,8 @@ class OrderedLines:
         code: Mapping[str, list[ast.stmt]],
         own: Collection[str],
         outside: Mapping[str, object],
-        inputs: Callable[[int], Mapping[str, object]] | None,
+        inputs: Callable[[int], Mapping[str, object]] | None = None,
+        show_output: Callable[[int, int], None] | None = None,
     ) -> None:
         self._space = space
         self._code = {key: _compile(statements, file) for key, statements in code.items()}
@@ -80,7 +82,7 @@ class OrderedLines:
         self._in_use: WatchedObject | None = None
         self._detached: list[WatchedObject] = []
         self.index = 0
-        self.show_output: Callable[[int, int], None] | None = None
+        self.show_output = show_output
         self.later_uses: dict[int, LaterUses] = {}
         self._ended_lines = 0
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from rustray._base.errors import OptionError
 from rustray._base.text.hidden_names import with_user_names
-from rustray._cells.cell_input import CellInput
+from rustray._cells.cell_input import LoopCode
 from rustray._integrations.random_numbers import is_generator
 from rustray._loops.advice import cannot_put_back, for_changed_inputs
 from rustray._loops.compiler.plan import LoopPlan
@@ -58,15 +58,14 @@ CHANGED_MEANWHILE = (
 )
 
 
-def name_twins(cell: CellInput, first_inputs: Sequence[object]) -> None:
+def name_twins(variables: dict[str, Any], loop: LoopCode, first_inputs: Sequence[object]) -> None:
     """Let an input be one of several equal members of a set that the body reads. The workers get a list of them."""
     if not any(map(has_identity, objects_in(first_inputs[:1]).values())):
         return
-    if twins := twins_in(map(cell.variables.get, cell.linked)):
-        cell.variables[_TWINS] = twins
-        cell.linked = [*cell.linked, _TWINS]
-        assert cell.body is not None
-        cell.body.tree.body.insert(0, ast.parse(_TWINS).body[0])  # so resume compares their order
+    if twins := twins_in(map(variables.get, loop.linked)):
+        variables[_TWINS] = twins
+        loop.linked = [*loop.linked, _TWINS]
+        loop.body.tree.body.insert(0, ast.parse(_TWINS).body[0])  # so resume compares their order
 
 
 @functools.cache

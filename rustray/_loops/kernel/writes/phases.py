@@ -1,4 +1,4 @@
-"""The phases of the writes of one run. `Replay` does the work, and docs/internals/loops.md has the diagram."""
+"""The phases of the writes of one run. docs/internals/loops.md has the diagram."""
 
 from __future__ import annotations
 
@@ -44,11 +44,12 @@ TRANSITIONS: dict[Phase, dict[Event, Phase]] = {
     Phase.EARLY: {Event.MUST_WAIT: Phase.WAITING, Event.CELL_ENDED: Phase.POSTPONED, **_OF_WRITING},
     Phase.WAITING: {Event.CELL_ENDED: Phase.POSTPONED, **_OF_WRITING},
     Phase.POSTPONED: _OF_WRITING,
-    Phase.DAMAGED: _OF_WRITING,
-    Phase.ONLY_RESUME: {},
+    # A write may fail in the cell, which ends afterwards.
+    Phase.DAMAGED: {Event.CELL_ENDED: Phase.DAMAGED, **_OF_WRITING},
+    # The end of the cell and each `%rustray get` may find a further obstacle.
+    Phase.ONLY_RESUME: {Event.CELL_ENDED: Phase.ONLY_RESUME, Event.BLOCKED: Phase.ONLY_RESUME},
     Phase.WRITTEN: {},
 }
-"""Any other event leaves the phase as it is."""
 
 
 @dataclass
@@ -74,13 +75,20 @@ class WriteState:
         return self.phase in (Phase.EARLY, Phase.WAITING)
 
     def on(self, event: Event) -> None:
-        self.phase = TRANSITIONS[self.phase].get(event, self.phase)
+        """Change the phase. Raises RuntimeError if `TRANSITIONS` does not allow the event."""
+        if event not in TRANSITIONS[self.phase]:
+            raise RuntimeError(
+                f"the writes of a loop cannot have the event {event.name} in the phase {self.phase.name}"
+            )
+        self.phase = TRANSITIONS[self.phase][event]
         self.has_failed |= event is Event.WRITE_FAILED
 
     def wait(self, needed_change: str) -> None:
         self.on(Event.MUST_WAIT)
-        self.needed_change = self.needed_change or needed_change
+        self.needed_change = needed_change
 
     def block(self, obstacle: Obstacle) -> None:
+        self.obstacle = (
+            obstacle  # first, so that the stop button cannot leave `ONLY_RESUME` without its obstacle
+        )
         self.on(Event.BLOCKED)
-        self.obstacle = obstacle

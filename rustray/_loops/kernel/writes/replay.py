@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from rustray._base.errors import OptionError
 from rustray._base.text import counted
 from rustray._cells.kernel.replays import PendingWrites, quoted
+from rustray._loops.compiler import guesses
 from rustray._loops.compiler.notes import note_lost_gradient
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
@@ -26,7 +27,7 @@ from rustray._loops.kernel.writes.ordered import LateRefusal, OrderedLines
 from rustray._loops.kernel.writes.originals import Originals
 from rustray._loops.kernel.writes.phases import Event, Obstacle, Phase, WriteState
 from rustray._loops.kernel.writes.receivers import RECEIVER_NAMES, with_receiver
-from rustray._loops.kernel.writes.second_run import file_lengths, is_result, list_lengths
+from rustray._loops.kernel.writes.second_run import file_lengths, file_of, is_result, list_lengths
 from rustray._loops.kernel.writes.unaliased import is_memory_map
 from rustray._loops.read_only import ReadOnlyColumns, ReadOnlyVariables
 from rustray._loops.worker.write_log import KERNEL_NAME
@@ -106,32 +107,62 @@ class _Attempt:
         self.compare()
 
 
+@dataclass
+class Footprint:
+    """What the attempts of a run have done to the notebook.
+
+    Attributes
+    ----------
+    iterations
+        The number of first iterations that the latest attempt has passed.
+    paths, appended
+        The files that its ordered lines have written, and those to which they have appended.
+    damaged
+        The variables that a failed attempt has left with a part of the writes.
+    before
+        The lengths of the lists and files before the first attempt, or None.
+    """
+
+    iterations: int = 0
+    paths: Collection[str] = ()
+    appended: Collection[str] = ()
+    damaged: Collection[str] = ()
+    before: Written | None = None
+
+
+class Start(NamedTuple):
+    """The circumstances of a loop, which are fixed when its cell reaches it.
+
+    Attributes
+    ----------
+    new_variables
+        The variables that the cell has created, and that share no object with others: see `new_variables`.
+    needs_block
+        Whether the writes must happen before the cell continues, as inside a `with` or a `try`.
+    is_on_server
+        Whether the workers are behind `ssh://`.
+    """
+
+    new_variables: frozenset[str]
+    needs_block: bool
+    is_on_server: bool
+
+
 @dataclass(eq=False, kw_only=True)
 class RunWrites(PendingWrites, ABC):
     """What the kernel knows about the writes of one run: a `Replay`, or an `EarlierRun`.
 
-    Attributes
-    ----------
-    file
-        The name of the cell, for tracebacks.
-    file_note
-        If the workers are behind `ssh://`, the note about a file that ordered lines have written. Otherwise "".
-    writes
-        The phase of the writes.
-    written, written_paths
-        The number of first iterations that the latest attempt has passed, and the files of its ordered lines.
-    damaged
-        The variables that a failed attempt has left with a part of the writes.
+    `file` is the name of the cell, for tracebacks.
     """
 
     file: str = "<loop>"
-    file_note: str = ""
-    writes: WriteState = field(default_factory=WriteState)
-    written: int = 0
-    written_paths: set[str] = field(default_factory=set)
-    damaged: Collection[str] = ()
-    _before: Written | None = None
-    _appended: Collection[str] = ()
+    status: WriteState = field(default_factory=WriteState)
+    footprint: Footprint = field(default_factory=Footprint)
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether a write may have changed the notebook."""
+        return self.footprint.iterations > 0 or self.status.has_failed
 
     @abstractmethod
     def run(self, rows: LoggedRows, space: dict[str, Any]) -> None:
@@ -143,32 +174,34 @@ class RunWrites(PendingWrites, ABC):
 
     def record(self, space: Mapping[str, object]) -> Written:
         """Describe the writes for resume, after the run."""
-        before = self._before or Written()
+        before = self.footprint.before or Written()
         now = list_lengths(space, before.lists)
         return Written(
-            iterations=max(self.written, int(self.writes.has_failed)),
+            iterations=max(self.footprint.iterations, int(self.status.has_failed)),
             lists={name: before.lists[name] for name in now if now[name] > before.lists[name]},
             files=before.files,
-            appended=sorted(self._appended),
+            appended=sorted(self.footprint.appended),
             unwritten=self.unwritten,
-            has_failed=self.writes.has_failed,
+            has_failed=self.status.has_failed,
         )
 
     def _require_variables(self, rows: LoggedRows, space: Mapping[str, object]) -> None:
         missing = [variable for variable in rows.collected if variable not in space]
-        missing += [variable for variable in self.damaged if variable not in (*self.assigned, *missing)]
+        missing += [
+            variable for variable in self.footprint.damaged if variable not in (*self.assigned, *missing)
+        ]
         if missing:
             raise OptionError(
                 f"The loop {rows.name} cannot write its results yet. {_create_again(missing, rows)}"
             )
 
     def _note_lengths(self, data: list[str], space: Mapping[str, object]) -> None:
-        if self._before is None:
-            self._before = Written(lists=list_lengths(space, data), files=file_lengths(space, data))
+        if self.footprint.before is None:
+            self.footprint.before = Written(lists=list_lengths(space, data), files=file_lengths(space, data))
 
     def _fail(self, data: list[str]) -> None:
-        self.writes.on(Event.WRITE_FAILED)
-        self.damaged = data
+        self.status.on(Event.WRITE_FAILED)
+        self.footprint.damaged = data
         self.assigned = set()
 
     def _advise(
@@ -177,7 +210,7 @@ class RunWrites(PendingWrites, ABC):
         """Add a note to the error of a write. `can_repeat` means that the rows alone allow a second attempt."""
         if isinstance(error, LateRefusal):
             return
-        sentences = [f"The notebook has written {counted(self.written, 'iteration')}."]
+        sentences = [f"The notebook has written {counted(self.footprint.iterations, 'iteration')}."]
         frames = traceback.walk_tb(error.__traceback__)
         line = next((line for frame, line in frames if frame.f_code.co_filename == self.file), 0)
         if not isinstance(error, Exception):
@@ -186,8 +219,8 @@ class RunWrites(PendingWrites, ABC):
             sentences += [IN_TRY, "Then run the cell without --resume."]
         else:
             sentences.append(REPAIR)
-        if self.damaged and can_repeat and self.writes.phase is Phase.DAMAGED:
-            sentences.append(f"To write the same values again: {_create_again(self.damaged, rows)}")
+        if self.footprint.damaged and can_repeat and self.status.phase is Phase.DAMAGED:
+            sentences.append(f"To write the same values again: {_create_again(self.footprint.damaged, rows)}")
         error.add_note(" ".join(sentences))
 
     @contextlib.contextmanager
@@ -209,8 +242,8 @@ class RunWrites(PendingWrites, ABC):
             is_last = True
             raise
         finally:
-            self.written_paths = files.written
-            self._appended = files.appended
+            self.footprint.paths = files.written
+            self.footprint.appended = files.appended
             if is_last and (conflict := files.conflict()):
                 raise LateRefusal(f"%%remote --map: {conflict}")
 
@@ -224,23 +257,22 @@ class EarlierRun(RunWrites):
             space.setdefault(variable, [] if kind == "list" else {})
         self._require_variables(rows, space)
         data = rows.results_in(space)
-        kernel = OrderedLines(space, self.file, code={}, own=(), outside={}, inputs=None)
+        kernel = OrderedLines(space, self.file, code={}, own=(), outside={})
         writer = _writer(space, kernel, self.file, lines={})
         observes = bool(rows.state.loop.files) or not rows.state.is_success
-        self.written = 0
+        self.footprint.iterations = 0
         try:
             self._note_lengths(data, space)
             with self._comparing_files(space, _Attempt.of(kernel, rows), observes=observes, is_last=True):
                 for index, records in enumerate(rows.records):
                     if records is not None:
                         _write_row(records, writer, kernel, index, rows)
-                    self.written += 1
+                    self.footprint.iterations += 1
                 kernel.end()
         except BaseException as error:
             self._fail(data)
             self._advise(error, rows, lines_in_try=(), can_repeat=True)
             raise
-        self.writes.on(Event.ALL_WRITTEN)
 
 
 @dataclass(eq=False)
@@ -253,25 +285,13 @@ class Replay(RunWrites):
         The objects that ordered lines may need, as the variables had them at the start of the run.
     originals
         The notebook's own objects for the rows.
-    needs_block
-        Whether the writes must happen inside the `with` or `try` around the loop.
-    is_on_server
-        Whether the workers are behind `ssh://`.
-    new_variables
-        See `new_variables`.
-    show_output
-        Shows the workers' output up to an iteration and a number of its ordered lines. None without ordered output.
     """
 
     plan: LoopPlan
-    inputs: LoopInputs | None = None
-    outside: Mapping[str, object] = field(default_factory=dict)
-    originals: Originals | None = None
-    needs_block: bool = False
-    is_on_server: bool = False
-    new_variables: frozenset[str] = frozenset()
-    show_output: Callable[[int, int], None] | None = None
-    on_guard: Callable[[Callable[[], bool]], None] | None = None  # see `LoopState.snapshot_guard`
+    inputs: LoopInputs
+    outside: Mapping[str, object]
+    originals: Originals
+    start: Start
     _outside_state: WatchedObject | None = None
     _attempt: _Attempt | None = None
     _times: LineTimes | None = None
@@ -279,14 +299,6 @@ class Replay(RunWrites):
     @property
     def has_ordered_lines(self) -> bool:
         return bool(self.plan.records.code)
-
-    @property
-    def has_changed_inputs(self) -> bool:
-        return self.originals is not None and self.originals.has_changed_inputs
-
-    @property
-    def _bars(self) -> list[Any]:
-        return self.inputs.bars if self.inputs else []
 
     def measuring(self, elapsed_s: float) -> contextlib.AbstractContextManager[None]:
         if not self.has_ordered_lines:
@@ -299,35 +311,49 @@ class Replay(RunWrites):
         return PlannedWrites(
             lines=self.plan.write_lines,
             lists=list_lengths(space, self.plan.growing),
-            files=file_lengths(space, self.plan.growing - self.new_variables),
+            files=file_lengths(space, self.plan.growing - self.start.new_variables),
             has_database=self.plan.has_database,
         )
+
+    def grown(self, space: Mapping[str, object]) -> list[str]:
+        """Return the variables that the user must create again before a resume, after a part of the writes.
+
+        A new variable would not help a file or a database. `Written` covers these.
+        """
+        plan = self.plan
+        names = []
+        for name in (
+            plan.growing.intersection([*plan.body.collected, *self.inputs.rules.inductions]) - self.assigned
+        ):
+            value = space.get(name)
+            is_database = plan.has_database and not guesses.DATABASE_METHODS.isdisjoint(dir(type(value)))
+            if is_result(value) and not is_database and file_of(value) is None:
+                names.append(name)
+        if self.originals.has_changed_inputs:
+            names += self.inputs.sources
+        return names
 
     def postpone(self, rows: LoggedRows, space: dict[str, Any]) -> None:
         """The cell ends without the other writes. Other cells may run before `%rustray get` asks for them.
 
         `rows` has no records. Raises LateRefusal, because the early writes stay in the notebook.
         """
-        self.writes.on(Event.CELL_ENDED)
-        self.on_guard = None  # it keeps the run alive
+        self.originals.outlast_cell(rows.state)
+        self.status.on(Event.CELL_ENDED)
         if (attempt := self._attempt) is not None:
-            self._run(rows, space, is_last=True)
+            self.run_portion(rows, space, is_last=True)
             attempt.compare = None  # it keeps the variables alive
             attempt.digests = {name: digest(space.get(name)) for name in rows.collected}
             attempt.returned = {
                 name: space[name] for name in space.keys() & self.plan.body.written_names & self.plan.own
             }
-        if self.needs_block:
-            self.writes.block(Obstacle.BLOCK_ENDED)
-        if self.writes.phase is Phase.ONLY_RESUME:
+        if self.start.needs_block:
+            self.status.block(Obstacle.BLOCK_ENDED)
+        if self.status.phase is Phase.ONLY_RESUME:
             self.outside = {}
             self._attempt = None
         elif self.plan.ordered_lines:
-            self._outside_state = WatchedObject([self.outside, self.inputs and self.inputs.stored])
-
-    def run_early(self, rows: LoggedRows, space: dict[str, Any]) -> None:
-        """Carry out the writes of the next iterations of a running loop. Raises their errors, and OptionError."""
-        self._run(rows, space, is_last=False)
+            self._outside_state = WatchedObject([self.outside, self.inputs.stored])
 
     def _continued(self, rows: LoggedRows, data: list[str], space: dict[str, Any]) -> _Attempt:
         """Return the attempt of the early writes, or begin a new one."""
@@ -339,11 +365,12 @@ class Replay(RunWrites):
                 code=plan.records.code,
                 own=plan.own.difference(plan.body.loop.ordered),
                 outside=self.outside,
-                inputs=self.inputs.originals if self.inputs else None,
+                inputs=self.inputs.originals,
+                show_output=rows.state.loop.show_output if plan.body.has_ordered_output else None,
             )
             self._attempt = _Attempt.of(kernel, rows)
             self._note_lengths(data, space)
-        self._attempt.compare = self._attempt.compare or self._comparison(data, space)
+        self._attempt.compare = self._attempt.compare or self._comparison(rows.state, data, space)
         return self._attempt
 
     def _has_lost_early_writes(self, space: Mapping[str, object]) -> bool:
@@ -354,11 +381,11 @@ class Replay(RunWrites):
 
     def run(self, rows: LoggedRows, space: dict[str, Any]) -> None:
         if self._outside_state is not None and self._outside_state.has_changed():
-            self.writes.block(Obstacle.OUTSIDE_CHANGED)
-        if rows.first and self.writes.obstacle is None and self._has_lost_early_writes(space):
-            self.writes.block(Obstacle.EARLY_WRITES_LOST)
-        if self.writes.obstacle is not None:
-            reason = self.writes.obstacle.value.format(
+            self.status.block(Obstacle.OUTSIDE_CHANGED)
+        if rows.first and self.status.obstacle is None and self._has_lost_early_writes(space):
+            self.status.block(Obstacle.EARLY_WRITES_LOST)
+        if self.status.obstacle is not None:
+            reason = self.status.obstacle.value.format(
                 first=counted(rows.first, "iteration"), variables=quoted(rows.collected)
             )
             raise OptionError(f"The loop {rows.name} cannot write its results, because {reason}. {RESUME}")
@@ -366,69 +393,64 @@ class Replay(RunWrites):
         if self._attempt is not None:
             space |= self._attempt.returned
         with self._changing_inputs(rows.state, space):
-            self._run(rows, space, is_last=True)
-        self.writes.on(Event.ALL_WRITTEN)
+            self.run_portion(rows, space, is_last=True)
+        assert self._attempt is not None
+        if self.start.is_on_server and (note := self._attempt.files.note_for_ssh()):
+            rows.state.note(note)
         self._attempt = None
-        if self.originals is not None:
-            self.originals.close(rows.state)
+        self.originals.close(rows.state)
         note_lost_gradient(space, written=self.plan.results, read=self.plan.read)
 
     @contextlib.contextmanager
     def _changing_inputs(self, state: MapState, space: dict[str, Any]) -> Iterator[None]:
         """Put the changes of the iterations into their inputs, before the writes in this block."""
-        originals = self.originals
-        if originals is None or not originals.load_rows(state):
+        if not self.originals.load_rows(state):
             yield
             return
         if self._attempt is not None and self._attempt.compare is not None:
             self._attempt.check()
             self._attempt.compare = None  # the next comparison begins with the changed inputs
         names = {*self.plan.read, *self.plan.read_in_kernel, *self.plan.body.collected} - self.plan.sliced
-        with originals.changing_inputs(state, {name: space[name] for name in names if name in space}):
+        with self.originals.changing_inputs(state, {name: space[name] for name in names if name in space}):
             yield
-        if self.on_guard is not None:
-            self.on_guard(lambda: True)  # it is too late for the hashes of the inputs
+        if self.status.is_in_cell:
+            state.loop.snapshot_guard = lambda: True  # it is too late for the hashes of the inputs
 
-    def _run(self, rows: LoggedRows, space: dict[str, Any], *, is_last: bool) -> None:
-        """Write a portion. The guards that read all variables or all files follow only the last one."""
+    def run_portion(self, rows: LoggedRows, space: dict[str, Any], *, is_last: bool) -> None:
+        """Carry out the writes of the next iterations. Raises their errors, and OptionError.
+
+        The guards that read all variables or all files follow only the last portion.
+        """
         data = rows.results_in(space)
         try:
             attempt = self._continued(rows, data, space)
             with self._ordering_files(rows, space, attempt, is_last=is_last), self._forbidding_draws():
                 self._write(rows, space, attempt)
                 if is_last:
-                    for bar in self._bars:
+                    for bar in self.inputs.bars:
                         bar.close()
                     attempt.kernel.end()
                     attempt.check()
         except BaseException as error:
             self._attempt = None
             self._fail(data)
-            if self.inputs is not None:
-                self.inputs.live.clear()  # their iterators belong to the old objects
+            self.inputs.live.clear()  # their iterators belong to the old objects
             if rows.first or not is_last:
-                self.writes.block(Obstacle.PARTLY_WRITTEN)
+                self.status.block(Obstacle.PARTLY_WRITTEN)
             elif self.plan.changes_rows:
-                self.writes.block(Obstacle.ROWS_CHANGED)
-            can_repeat = not (self.has_ordered_lines or self.needs_block)
+                self.status.block(Obstacle.ROWS_CHANGED)
+            can_repeat = not (self.has_ordered_lines or self.start.needs_block)
             self._advise(error, rows, lines_in_try=self.plan.lines_in_try, can_repeat=can_repeat)
             raise
 
-    @contextlib.contextmanager
     def _ordering_files(
         self, rows: LoggedRows, space: dict[str, Any], attempt: _Attempt, *, is_last: bool
-    ) -> Iterator[None]:
+    ) -> contextlib.AbstractContextManager[None]:
         if not self.has_ordered_lines:
-            yield
-            return
+            return contextlib.nullcontext()
         may_append = not rows.state.is_success and self.plan.changes_rows
-        observes = bool(rows.state.loop.files) or self.is_on_server or may_append
-        try:
-            with self._comparing_files(space, attempt, observes=observes, is_last=is_last):
-                yield
-        finally:
-            if self.is_on_server:
-                self.file_note = attempt.files.note_for_ssh()
+        observes = bool(rows.state.loop.files) or self.start.is_on_server or may_append
+        return self._comparing_files(space, attempt, observes=observes, is_last=is_last)
 
     @contextlib.contextmanager
     def _forbidding_draws(self) -> Iterator[None]:
@@ -445,23 +467,25 @@ class Replay(RunWrites):
                 "the workers. Draw the numbers into a variable, in a line above it."
             )
 
-    def _comparison(self, data: list[str], space: dict[str, Any]) -> Callable[[], None]:
+    def _comparison(self, state: MapState, data: list[str], space: dict[str, Any]) -> Callable[[], None]:
         """Return a function that raises LateRefusal if the writes have changed what the workers have read.
 
         The planner sees only the usual ways in which two variables share data. This comparison sees all of them.
         """
         # A write may store an original in a new variable, and a later write may change it there.
-        may_have_aliases = not self.writes.is_in_cell or self.plan.changes_rows
-        unshared = () if may_have_aliases else self.new_variables
+        may_have_aliases = not self.status.is_in_cell or self.plan.changes_rows
+        unshared = () if may_have_aliases else self.start.new_variables
         others = [space[name] for name in data if name not in unshared or is_memory_map(space[name])]
         can_be_shared = self.has_ordered_lines or any(map(is_mutable, others))
         if not (can_be_shared or self.plan.columns):
             return lambda: None
         read = ReadOnlyVariables(space, self.plan.read, self.plan.body.loop.scratch)
         columns = ReadOnlyColumns(space, self.plan.columns)
-        inputs = WatchedObject(self.inputs and self.inputs.stored)
-        if self.on_guard is not None:
-            self.on_guard(lambda: bool(read.change() or columns.change()) or inputs.has_changed())
+        inputs = WatchedObject(self.inputs.stored)
+        if self.status.is_in_cell:
+            state.loop.snapshot_guard = lambda: (
+                bool(read.change() or columns.change()) or inputs.has_changed()
+            )
 
         def compare() -> None:
             changed = read.change() or columns.change()
@@ -477,15 +501,15 @@ class Replay(RunWrites):
     def _write(self, rows: LoggedRows, space: dict[str, Any], attempt: _Attempt) -> None:
         plan = self.plan
         kernel = attempt.kernel
-        show_output = kernel.show_output = self.show_output
-        live_inputs = self.inputs.live if self.inputs else []
-        bars = self._bars
+        show_output = kernel.show_output
+        live_inputs, bars = self.inputs.live, self.inputs.bars
+        footprint = self.footprint
         writer = _writer(space, kernel, self.file, plan.records.lines)
-        self.written = rows.first
+        footprint.iterations = rows.first
         for index, records in enumerate(rows.records, rows.first):
             if records is not None:
                 _write_row(records, writer, kernel, index, rows)
-            self.written += 1
+            footprint.iterations += 1
             if show_output is not None:
                 show_output(index + 1, 0)
             for bar in bars:
