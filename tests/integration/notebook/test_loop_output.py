@@ -84,7 +84,7 @@ def test_the_card_names_the_input_and_a_stop_shows_the_waiting_output(notebook: 
     notebook.interrupt()
     shown = notebook.finish(cell)
     notebook.run("short.stop()")
-    assert shown.page == "begun 0\n--- i=1 ---\nbegun 1\n"
+    assert shown.page == "begun 0\nbegun 1\n"
     assert "waits" not in shown.card
 
 

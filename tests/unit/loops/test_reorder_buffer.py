@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
 
@@ -92,3 +93,23 @@ def test_a_backlog_stays_below_the_limits_of_jupyter(size: int) -> None:
         count += 1
     assert 10 < count < 3000
     assert count * size < 3_000_000
+
+
+@pytest.mark.parametrize("follows_replay", [False, True])
+@pytest.mark.parametrize("end", ["stop button", "sidebar", "error"])
+def test_only_an_error_adds_the_names_of_the_inputs(
+    capsys: pytest.CaptureFixture[str], end: str, follows_replay: bool
+) -> None:
+    state = MapState(Layout("loop", total=3, inputs=("i",)), started=0.0)
+    state.add_inputs(range(3))
+    with (
+        contextlib.suppress(KeyboardInterrupt, ValueError),
+        loop_output.output_in_order(state, follows_replay=follows_replay) as output,
+    ):
+        for iteration in 2, 1, 0:
+            output.take(Printed("stdout", f"{iteration}\n", element=iteration))
+        if end != "sidebar":
+            raise ValueError if end == "error" else KeyboardInterrupt
+        state.cut_short()
+    expected = "0\n--- i=1 ---\n1\n--- i=2 ---\n2\n" if end == "error" else "0\n1\n2\n"
+    assert capsys.readouterr().out == expected

@@ -164,12 +164,13 @@ class LoopOutput:
             return f"Output waits for the ordered lines of {self._name_of(self._buffer.turn.iteration)}."
         return f"Output waits for {self._name_of(unfinished)}."
 
-    def release_all(self) -> None:
-        """Let no output wait any longer. The output that was not due yet gets the name of its input."""
+    def release_all(self, *, names_inputs: bool = True) -> None:
+        """Let no output wait any longer. With `names_inputs`, output that was not due yet names its input."""
         with self._showing:
             self._show_ready()
             with self._changed:
-                self._first_named = min(self._first_named, self._buffer.turn.iteration)
+                if names_inputs:
+                    self._first_named = min(self._first_named, self._buffer.turn.iteration)
                 self._buffer.move_turn(_END)
             self._show_ready()
 
@@ -178,8 +179,10 @@ class LoopOutput:
         with self._changed:
             self._closed.set()
             self._changed.notify()
+        # A stop may release the output of all iterations, and a line above each one would double its length.
+        is_stop = isinstance(sys.exception(), KeyboardInterrupt) or self._state.is_cut_short
         with self._showing:
-            self.release_all()
+            self.release_all(names_inputs=not is_stop)
             self._writer.add(self._transcript.due(math.inf))
             if self._buffer.lost:
                 self._writer.add([("stderr", self._loss_text())])
