@@ -43,7 +43,7 @@ def _ending(state: MapState) -> str:
     if status is Status.DONE:
         return ""
     if status is Status.LEFT:
-        return f"{status.value}, %rustray attach shows it"
+        return f"{status.value}. To get its results: %rustray attach"
     if not state.stopped:
         return str(status.value)
     return f"{state.stopped:,} {'missing' if status is Status.LOST else status.value}"

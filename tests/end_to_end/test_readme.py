@@ -117,7 +117,7 @@ NOTES_OF_THE_DAY = {
     "To compute only the rest, run it again with --resume. You may edit the code first.",
     "The notebook has written the first iteration into means. To write the other finished ones: %rustray get fits",
     "Resumed from the run of TIME. The code has changed since.",
-    "This is the cluster of the previous kernel. To get its results: %rustray attach",
+    "This is the cluster of an earlier kernel. To get its results: %rustray attach",
     "rustray: From the cache: computed on TIME, in TIME.",
     "Only the computed iterations show their prints and figures.",
     "Disconnected. This notebook's cluster has stopped.",

@@ -92,7 +92,7 @@ def test_run_all_does_not_repeat_the_background_work_of_an_ended_kernel(
             text = shown.error + shown.text["stderr"]
             assert "has not started" in text and "%rustray attach" in text and not shown.cards, cell
         blocking = notebook.run("%%remote --name training\n5")
-        assert blocking.value == "5" and "training from an earlier kernel" in blocking.text["stderr"]
+        assert blocking.value == "5" and "training, a run of an earlier" in blocking.text["stderr"]
         notebook.client.allow_stdin = False  # as under papermill
         batch = notebook.run(CELL)
         assert batch.cards and "the same code and inputs" in batch.text["stderr"]

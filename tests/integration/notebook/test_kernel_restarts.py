@@ -55,7 +55,7 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
         notebook.wait_until(lambda: "begins" in first.text["stdout"])
         server = server_of(notebook)
         notebook.restart(crash)
-        assert "previous kernel" in notebook.run(OPEN).text["stdout"]
+        assert "cluster of an earlier kernel" in notebook.run(OPEN).text["stdout"]
         assert server_of(notebook) == server
         cell = notebook.start("%rustray attach")
         cards = notebook.finish(cell).cards
@@ -308,7 +308,7 @@ def test_init_new_starts_a_new_cluster_after_a_restart() -> None:
         servers.append(before := server_of(notebook))
         notebook.restart()
         printed = notebook.run(OPEN.replace("init", "init --new")).text["stdout"]
-        assert "4 CPUs" in printed and "previous kernel" not in printed
+        assert "4 CPUs" in printed and "cluster of an earlier kernel" not in printed
         servers.append(new := server_of(notebook))
         assert new != before
         notebook.run("%%remote\n1")

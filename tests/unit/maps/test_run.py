@@ -310,7 +310,7 @@ def test_a_restart_leaves_the_job_and_its_results_to_the_next_kernel(
     run = new_run(session, owner)
     with pytest.raises(KeyboardInterrupt) as raised:
         run.run()
-    assert raised.value.__notes__ == ["fit continues; %rustray attach shows it in the next kernel"]
+    assert raised.value.__notes__ == ["fit continues in the cluster. To get its results: %rustray attach"]
     assert run.state.has_ended and run.state.report.status is Status.LEFT
     assert owner.calls == ["add", "conclude"]
 

@@ -32,7 +32,7 @@ def resume_hint(
     if session.link.lost_node:
         if store is None:  # the lost node was a gateway
             advice.append(
-                f"The {state.layout.kind.words.run} continues in the cluster. To follow it again: %rustray attach"
+                f"The {state.layout.kind.words.run} continues in the cluster. To get its results: %rustray attach"
             )
             if names:
                 advice.append(f"That keeps existing variables, so first run: del {', '.join(names)}")

@@ -116,7 +116,7 @@ def init(  # noqa: C901 (one branch for each way to find a cluster)
     elif name:
         _compare_cpus(name, num_cpus)
     if is_previous:
-        print("This is the cluster of the previous kernel. To get its results: %rustray attach")
+        print("This is the cluster of an earlier kernel. To get its results: %rustray attach")
     elif notebook and (chosen or name) and current().backend.is_native:
         # This is only a hint, and `attach` reports the error.
         with contextlib.suppress(RustRayError, OSError):
@@ -157,7 +157,7 @@ def _name_earlier_runs(session: Session, notebook: str, *, is_ssh: bool) -> None
         if not waiting.is_received:
             runs[waiting.run.id] = f"{waiting.run.name} ({waiting.run.state})"
     if runs:
-        print(f"Earlier runs of this notebook: {', '.join(runs.values())}. To get them: %rustray attach")
+        print(f"Runs of an earlier kernel: {', '.join(runs.values())}. To get their results: %rustray attach")
 
 
 def _link_dashboard() -> None:
