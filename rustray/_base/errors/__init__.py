@@ -381,11 +381,11 @@ def exit_text(exit_code: int) -> str:
 def exit_advice(exit_code: int) -> str:
     """Return what to do about a worker that ended with this exit code."""
     if exit_code >= 0:
-        return "In a task, return or raise an exception instead of ending the process."
+        return "Return, or raise an exception instead of ending the process."
     if exit_code == -signal.SIGKILL:
         return (
-            "Often the kernel does this because the machine is out of memory (see dmesg). Use less memory per task, "
-            "or run fewer tasks at a time (num_cpus=, memory=)."
+            "Often the kernel does this because the machine is out of memory (see dmesg). Use less memory, "
+            "or run less work at a time (num_cpus=, memory=)."
         )
     if exit_code in (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGILL, -signal.SIGFPE, -signal.SIGABRT):
         return (

@@ -46,7 +46,7 @@ def usage_text(usage: RunUsage) -> str:
         source = f" ({usage.peak_input})" if usage.peak_input else ""
         parts.append(f"at most {byte_size(usage.peak_memory)}{source}")
     if usage.killed:
-        parts.append(f"without {counted(usage.killed, 'killed task')}")
+        parts.append(f"without {counted(usage.killed, 'killed worker')}")
     return ", ".join(parts)
 
 

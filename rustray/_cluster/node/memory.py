@@ -340,9 +340,9 @@ class MemoryGuard:
                 "Free memory there, or use a larger machine"
             )
         elif victim.demand is None:
-            text += "No task used notable memory. Use less memory in actors, or a larger machine"
+            text += "No running work used notable memory. Use less memory in actors, or a larger machine"
         elif not rivals:
-            text += "No other task used notable memory. Use less memory, end actors, or use a larger machine"
+            text += "No other work used notable memory. Use less memory, end actors, or use a larger machine"
         else:
             text += "It may fit alone: allow retries with max_retries=, or reserve its memory with memory="
         cause = "was killed because the memory is full"

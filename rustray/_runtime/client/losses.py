@@ -127,7 +127,7 @@ def of_actor(
 def crash(task: Task, kind: ExitKind, text: str, position: Position | None = None) -> bytes:
     if task.cancelled:
         return cancelled(task)
-    message = f"The worker that ran task {task.target.name}() {text}"
+    message = f"The worker that ran {task.target.name}() {text}"
     error: RustRayError
     if kind == ExitKind.OUT_OF_MEMORY:
         error = OutOfMemoryError(message)
@@ -158,7 +158,7 @@ def timeout_error(name: str, position: Position, consequence: str = "") -> TaskT
         summary += f", at {line_text(*frame)}"
     stack = with_cell_names("".join(traceback.format_list([(*frame, None) for frame in frames])))
     error = TaskTimeoutError(
-        f"{name}() {summary}\n{stack}{consequence}If the task needs more time, raise its option timeout."
+        f"{name}() {summary}\n{stack}{consequence}If it needs more time, raise the option timeout."
     )
     error.timeout = position.timeout
     error.frames = frames

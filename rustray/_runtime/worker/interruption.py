@@ -125,11 +125,11 @@ class Interruption:
         self.overdue = False
         self.has_raised = True
         if cancelled != current.number:
-            raise KeyboardInterrupt("the task has reached its time limit")
+            raise KeyboardInterrupt("the time limit was reached")
         self.cancelled = None
         self.interrupted = current
         current.is_cancelled = True
-        raise KeyboardInterrupt("the task was cancelled")
+        raise KeyboardInterrupt("the work was cancelled")
 
 
 def _is_entering_own_block(frame: FrameType | None) -> bool:

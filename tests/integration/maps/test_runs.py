@@ -183,7 +183,7 @@ def test_the_usage_names_a_point_of_a_grid_and_counts_killed_tasks():
 
     rustray.map(fit, rustray.grid(size=[300, 0]), name="killed", max_retries=0, errors="keep")
     line = usage_text(run_named("killed", "failed").usage)
-    assert line.endswith("(size=300), without 1 killed task"), line
+    assert line.endswith("(size=300), without 1 killed worker"), line
 
 
 def test_programs_and_async_elements_count_for_the_cpu_time():

@@ -90,7 +90,7 @@ def test_a_task_that_does_not_fit_alone_fails_and_the_actor_stays(monkeypatch, t
     with machine_with(model_mib + 300, monkeypatch):
         model = Model.remote(model_mib)
         assert get(model.size.remote()) == model_mib
-        with pytest.raises(OutOfMemoryError, match="No other task used notable memory"):
+        with pytest.raises(OutOfMemoryError, match="No other work used notable memory"):
             get(hold.options(max_retries=retries).remote(350, tmp_path / "starts", Gate(tmp_path / "gate")))
         assert len((tmp_path / "starts").read_text()) == attempts and get(model.size.remote()) == model_mib
 

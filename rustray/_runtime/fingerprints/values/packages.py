@@ -139,7 +139,7 @@ def _describe_import(package: str, version: int) -> ImportedPackage:
         if file.suffix == ".py":
             used |= dependencies.used_by(name, modules.Source(text, str(file), is_package=False))
         if file.stat().st_ctime > STARTED:
-            doubt = f"{file} was edited, and only tasks import it. Import it here"
+            doubt = f"{file} was edited, and only workers import it. Import it here"
     source = sha256(b"".join(sha256(texts[file]).digest() for file in sorted(texts)))
     imports = sorted(name for name in used if name.partition(".")[0] != package)
     variables = sorted({name.decode() for text in texts.values() for name in READ_VARIABLE.findall(text)})

@@ -423,7 +423,7 @@ def test_a_module_counts_as_it_is_in_memory() -> None:
 
 def test_an_edited_module_that_only_workers_have_imported() -> None:
     write({"m.py": ""})
-    assert "only tasks import it" in describe("def f(x):\n import m")[0].doubt
+    assert "only workers import it" in describe("def f(x):\n import m")[0].doubt
 
 
 def test_a_folder_without_init_that_only_workers_import(monkeypatch: pytest.MonkeyPatch) -> None:
