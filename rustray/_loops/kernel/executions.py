@@ -55,9 +55,9 @@ class Execution(NamedTuple):
     Attributes
     ----------
     identity
-        "" for a loop that runs once, whose run stands for its cell.
-    options, repeat, repeated
-        For the last two, see `RunSpec`.
+        The name by which resume finds this execution. It is "" if the cell has no other execution.
+    repeat, repeated
+        The function that runs a failed iteration again for a debugger. In such a run, `repeated` is that iteration.
     inner_name
         Returns the advice to name an inner loop instead.
     outer
@@ -77,8 +77,10 @@ class Execution(NamedTuple):
 
 
 class _Parts(NamedTuple):
-    """The name of a site, the variables that always count for its executions, and those that count if workers read
-    them."""
+    """What the identities of the executions of one site are made of.
+
+    The `outer` variables are always hashed. A `varying` variable is hashed only if the workers read it.
+    """
 
     name: str
     outer: Sequence[str]
@@ -152,7 +154,7 @@ class Identities:
 
 
 def _arguments(site: Site) -> list[str]:
-    """Return the hidden names of the parameters that count."""
+    """Return the hidden names of the parameters that belong to the identity of an execution."""
     assert site.function
     parameters = parameters_of(site.function.definition)
     body = ast.Module(site.function.statements[len(parameters) :], [])

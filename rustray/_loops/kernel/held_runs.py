@@ -58,7 +58,10 @@ NOT_HASHED = (
 
 
 class HeldRuns:
-    """The finished executions in one run of the cell with this `identity`. See `Subject` for a source name."""
+    """The finished executions in one run of the cell with this `identity`.
+
+    With `is_source_name`, the identity is a hash of the source. After an edit, resume then needs it as `--name`.
+    """
 
     def __init__(
         self,
@@ -79,18 +82,18 @@ class HeldRuns:
             self._hint += f" If you edit this cell, also add --name {identity}"
         self._series = series_of(this_program().id, identity)
         self._on_disk: set[str] = set()  # the ids of the runs
-        self._by_site: dict[tuple[str, int], set[str]] = defaultdict(set)  # the same, by function and line
+        self._by_site: dict[tuple[str, int], set[str]] = defaultdict(set)  # these ids, by function and line
         self._in_memory: ServerOwner | None = None
         self._of_running_site: set[str] = set()
-        self._seconds = 0.0  # of all held runs
+        self._seconds = 0.0  # the sum of the times of all held runs
         self._keeps_items = False
         self._older: Collection[str] = ()  # the variables that the cell reads before it assigns them
-        self._growing: Collection[str] = ()  # those of them into which its own lines add
+        self._growing: Collection[str] = ()  # the older variables to which the lines of the cell add
         self._changes = OlderChanges()
 
     @contextlib.contextmanager
     def running_cell(self, code: CellCode, chosen: CellSites, *, may_hold: bool) -> Iterator[None]:
-        """The block runs all lines of the cell. Raises ResumeError before it."""
+        """Enter this block around all lines of the cell. Raises ResumeError if resume would add something twice."""
         failed_cells = waiting_table(self._space).replays.older_changes
         if may_hold or self._identity in failed_cells:
             self._find_older(code)
@@ -130,7 +133,7 @@ class HeldRuns:
             )
 
     def _begin_parts(self) -> None:
-        # This run may not repeat all earlier executions, but the user has declined them all.
+        # Without `--resume`, the user declines all saved executions, also those that this run does not reach.
         if not self._resume:
             self._in_store(functools.partial(mark_parts, self._series, SUPERSEDED, None))
         elif not self._in_store(functools.partial(has_values, self._series)):
@@ -155,7 +158,7 @@ class HeldRuns:
 
     @contextlib.contextmanager
     def recording(self, execution: Execution, replay: Replay) -> Iterator[None]:
-        """The block runs an execution."""
+        """Enter this block around an execution. If it fails, the earlier runs of its site are marked for resume."""
         of_site = self._by_site[execution.site.function_name, execution.site.loop.node.lineno]
         self._of_running_site = of_site
         try:
@@ -172,7 +175,10 @@ class HeldRuns:
                 self._changes.by_loop = self._change_by(execution, replay)
 
     def _in_store(self, function: Callable[[RunStore], object]) -> object:
-        """The cell has its own result or error. A missing mark only changes what a later resume can offer."""
+        """Call a function with the store of the runs. Return None if that fails.
+
+        This error must not replace the outcome of the cell. It only changes what a later resume can reuse.
+        """
         if not self._session.link.lost_node:
             with contextlib.suppress(OSError, RustRayError):
                 return saved_runs_of(self._session)(function)

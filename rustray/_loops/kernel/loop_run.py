@@ -27,7 +27,7 @@ def count_cpus(session: Session) -> float:
 
 
 class LoopRun(MapRun):
-    """The run of a plain loop. For `inner_name`, see `Execution`."""
+    """The run of a plain loop. `inner_name` returns the advice to name an inner loop instead, or None."""
 
     feeder_class = LoopFeeder
     _feeder: LoopFeeder
@@ -99,7 +99,7 @@ class LoopRun(MapRun):
     def _note_slow_inputs(self) -> None:
         if are_inputs_slow(reading_s=self._feeder.iterator_s, elapsed_s=self.state.elapsed_s):
             self.state.note(Advice(SLOW_INPUTS))
-        else:  # the kernel has only read ahead
+        else:  # the reading was slow only at the start, while the kernel read ahead
             self.state.withdraw_note(SLOW_INPUTS)
 
     def _show(self) -> None:

@@ -131,7 +131,7 @@ def _results(state: MapState, column: int, options: RemoteOptions) -> MapResults
 
 
 def _local_file(shell: InteractiveShell, source: str) -> str:
-    """Only the kernel's own name of the cell gives its tracebacks the source lines."""
+    """Return the kernel's own file name for the cell. Only with that name do tracebacks show its lines."""
     return str(shell.compile.cache(source, cell_number(shell)))
 
 
@@ -178,7 +178,7 @@ def _work(
     *,
     source: str,
 ) -> Work:
-    """Describe the loop under the names by which the cache and resume find it. Its number changes with each run."""
+    """Describe the loop for the cache and resume. They cannot use the cell's number, which changes with each run."""
     options = execution.options
     if options.name is not None:
         work = cell.work(options.name, kind, map_options, is_named=True)
@@ -188,7 +188,7 @@ def _work(
         source_name = "" if id else _source_name(source)
         work = cell.work(cell.name if options.wanted else id or source_name, kind, map_options)
         subject = dataclasses.replace(work.subject, cell_id=id, source_name=source_name)
-    if identity := execution.identity:  # the cache compares no names
+    if identity := execution.identity:  # the cache ignores names, so the identity must also be a value
         values = {**subject.values, "the execution": identity}
         subject = dataclasses.replace(subject, execution=identity, values=values)
     unread = Unread(shell.user_ns, plan.own, stand_ins(shell.user_ns, plan.body.loop.scratch))
@@ -324,7 +324,7 @@ def run_map(
     elements: CellElements,
     execution: Execution,
 ) -> MapResults[Any]:
-    """Run the map, replay its writes, assign the variables of `-o`, and return the values of the elements."""
+    """Run the map, replay its writes, assign the variables of `-o`, and return the values of the iterations."""
     options = execution.options
     wanted = options.wanted
     block = not options.background
@@ -348,7 +348,8 @@ def run_map(
             run.run(writes.on_end, on_rows=writes.on_rows)
     finally:
         results = _results(state, 0, options)
-        is_named = options.name is not None and not execution.identity  # a part must not look like the whole
+        # One of several executions must not look like the result of the whole cell.
+        is_named = options.name is not None and not execution.identity
         if is_named or not (block and state.is_success):
             named_cells(shell.user_ns)[name] = results
             if block and not wanted and options.name is None:

@@ -38,7 +38,7 @@ def cpu_share(
     # If a node is lost, each other node must be able to repeat its iterations.
     largest = min((node.cpus for node in nodes if node.cpus >= 1), default=1)
     if max_cpus is not None:
-        busy = sum(node.cpus - node.free.get(CPU, 0) for node in nodes)  # they may all belong to this job
+        busy = sum(node.cpus - node.free.get(CPU, 0) for node in nodes)  # assume that this job uses them all
         largest = min(largest, (max_cpus - busy) / inputs)
     for share in range(int(largest), 1, -1):
         if sum(node.fitting({**request, CPU: share}) for node in nodes) >= inputs:

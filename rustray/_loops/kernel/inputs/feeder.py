@@ -17,7 +17,7 @@ LOOP_AHEAD_BYTES = 64 << 20
 
 
 class LoopFeeder(Feeder):
-    _small_ahead = 0  # see `_count_small_inputs`
+    _small_ahead = 0  # the number of inputs that are read ahead in any case
     _starts_lazily = False  # whether the last chunk has only the first input of an iterator
     _read_bytes = 0
     _first_freed = math.inf  # from this index on, only the inputs of failed iterations are kept
@@ -47,7 +47,7 @@ class LoopFeeder(Feeder):
         return min(largest, ahead - unfinished)
 
     def _count_small_inputs(self, read: InputChunk) -> int:
-        """Return how many such inputs are read ahead in any case, so that the run can finish without its kernel.
+        """Return how many inputs of this size are always read ahead, so that the run can finish without its kernel.
 
         A plain loop has no `break`, so it needs all inputs. The iterator of a map may be endless.
         """

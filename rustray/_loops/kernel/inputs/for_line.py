@@ -63,9 +63,8 @@ class LiveIterable:
         self._line = line
         self._again = again
         self._states: list[object] = []
-        next(
-            again, None
-        )  # no write comes before the first input, and `iterrows` looks at its table only here
+        # No write comes before the first input. Also, `iterrows` looks at its table only in this first step.
+        next(again, None)
 
     def recording(self, iterable: Iterable[object]) -> Iterator[object]:
         for value in iterable:
@@ -129,7 +128,7 @@ class Evaluator:
     assigned: Collection[str]
 
     def evaluate(self, node: ast.expr, target: ast.expr) -> Source:
-        """`target` gets the items of the expression. Raises OptionError."""
+        """Evaluate an expression whose items the loop assigns to `target`. Raises OptionError."""
         match node:
             case ast.Call(
                 func=ast.Attribute(value=receiver, attr="iterrows" | "itertuples" | "items" as method)
@@ -166,7 +165,10 @@ class Evaluator:
         return self._watched(call, Source(create(), length, is_stored=False, copies=copies), create)
 
     def _of_call(self, call: ast.Call, target: ast.expr) -> Source | None:
-        """Return None for an unknown function. A bar would count the inputs that were sent, so the card replaces it."""
+        """Evaluate a call such as `zip(...)` or `tqdm(...)`. Return None for an unknown function.
+
+        A progress bar would count the inputs that were sent, and not the finished ones. So the card replaces it.
+        """
         first, *rest = call.args
         function = self._run(call.func)
         wrapper = find_wrapper(function)
@@ -263,9 +265,8 @@ class Evaluator:
         held = [value for value in _reached_by(iterator) if not (value is self.space or _is_passed(value))]
         search = ReadSearch(self.space, {})
         for value in held:
-            if not isinstance(
-                value, tuple | list | dict
-            ):  # the functions in these are inputs, and do not run here
+            # The functions in a container are inputs, so the iterator does not call them.
+            if not isinstance(value, tuple | list | dict):
                 search.add_names(code_in(value, self.space).names)
         held += map(self.space.get, search.names)
         seen = search.names & {*self.written, *self.assigned}
@@ -297,7 +298,7 @@ def _variables_in(target: ast.expr) -> frozenset[str]:
 
 
 def _has_objects_in_cells(table: object) -> bool:
-    """The rows and groups of a table are copies, but a simulation or a list in one of its cells is the user's own."""
+    """Return whether a cell of a table has an object such as a list. A copy of its row shares that object."""
     return is_table(table) and any(map(has_identity, objects_in(objects_in_cells(table)).values()))
 
 
@@ -330,7 +331,7 @@ def _without_bar(value: object) -> object:
 
 
 def _is_passed(value: object) -> bool:
-    """Return whether a value only leads to what an iterator reads."""
+    """Return whether a value is only a link between an iterator and its data, such as an inner iterator."""
     has_iterators = type(value) is tuple and any(isinstance(part, Iterator) for part in value)
     return has_iterators or isinstance(value, Iterator | CellType)
 

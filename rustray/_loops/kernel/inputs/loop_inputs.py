@@ -26,9 +26,9 @@ from rustray._values.inventory import objects_in
 from rustray._values.overlaps import Parts, is_array, parts_in
 
 SEARCHED_INPUTS = 100
-"""So many inputs are searched for the parts of a collected variable before the run."""
+"""This many inputs are searched for the parts of a collected variable before the run."""
 COUNTED_INPUTS = 65_536
-"""So many inputs of a fixed iterator are read at once, to find its length."""
+"""This many inputs of a fixed iterator are read at once, to find its length."""
 
 
 @dataclass(frozen=True)
@@ -59,9 +59,10 @@ class _Target:
 
 @dataclass
 class _Progress:
-    """The last of the lazy inputs that were read so far, and the axes and open files of each.
+    """What the kernel remembers of the lazy inputs that it has read so far.
 
-    `all` has fixed inputs after a proof has read them.
+    `last` is the latest input, and `kept` has the axes and open files of each input. If the compiler had to read all
+    inputs to prove that the iterations are independent, `all` has them.
     """
 
     last: object = None
@@ -179,7 +180,7 @@ class LoopInputs:
         return {name: variables[name] for name in self.rules.watched if variables[name] is not UNKNOWN}
 
     def for_map(self, plan: LoopPlan, keep: Callable[[int, object], None]) -> Inputs:
-        """Call this right before the snapshot. `keep` gets the lazy inputs."""
+        """Return the inputs for the map, right before its snapshot. `keep` gets each lazy input with its index."""
         if not isinstance(self.values, Iterator):
             if self.target.hidden:
                 return Inputs(list(map(_shown_and_sent, self.stored)), has_keys=True)
@@ -317,12 +318,15 @@ def _check_head(head: list[object], written: Mapping[str, Parts], line: int) -> 
 
 
 def _shown_and_sent(value: Any) -> tuple[object, object]:
-    """The card and the errors name an input without its hidden variables."""
+    """Return the input that the card and the errors show, without its hidden variables, and the whole input."""
     return value[0], value
 
 
 def _own_tuple(value: Any) -> object:
-    """`zip` and `enumerate` keep a tuple that somebody has held for too long. Its objects would then seem shared."""
+    """Copy the tuples of an input.
+
+    `zip` and `enumerate` keep their last tuple to reuse it. Its objects would then seem shared.
+    """
     return tuple(map(_own_tuple, value)) if type(value) is tuple else value
 
 

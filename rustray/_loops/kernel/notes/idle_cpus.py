@@ -22,7 +22,7 @@ RESERVE_MORE = "If its libraries use threads, give each iteration more CPUs with
 
 
 class IdleCpus:
-    """The check of one run. `count_cpus` asks the head, so it is called only once, and only for a long loop."""
+    """Watches one run for idle CPUs. `count_cpus` asks the head, so it is called once, and only for a long loop."""
 
     def __init__(
         self,

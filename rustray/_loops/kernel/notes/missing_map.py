@@ -19,7 +19,10 @@ ADVICE = "This cell has used at most one core. If the iterations of its loop are
 
 
 class MissingMap:
-    """The check of one cell. A card keeps it, so it keeps only the modules among the notebook's variables."""
+    """Decides whether one cell gets the advice.
+
+    A card keeps this object alive for long. So of the notebook's variables, it keeps only the modules.
+    """
 
     has_advised: ClassVar[bool] = False
 

@@ -1,4 +1,4 @@
-"""Notices that the iterations of a loop are too short beside the work of the kernel. The result is only for a note."""
+"""Notices that the iterations of a loop are too short for the work of the kernel. The result is only for a note."""
 
 from __future__ import annotations
 
@@ -25,7 +25,11 @@ def are_inputs_slow(*, reading_s: float, elapsed_s: float) -> bool:
 
 
 class LoopTimes(NamedTuple):
-    """The seconds of a finished loop. `recording_s` is a part of `workers_s`, and `kernel_s` has none of its code."""
+    """Where the time of a finished loop has gone.
+
+    `workers_s` is the time of all iterations, and includes the `recording_s` for their writes. `kernel_s` is the time
+    that the kernel has needed to send and receive, without the user's code.
+    """
 
     iterations: int
     elapsed_s: float

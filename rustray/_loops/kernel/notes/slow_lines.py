@@ -49,7 +49,7 @@ class LineTimes:
         self._since = now
 
     def sample(self, now: float, line: int, parallel_s: float) -> str:
-        """Give the time since the last call to `line`, or for 0 to the line before. Return a new note, or ""."""
+        """Add the time since the last call to `line`. With 0, add it to the previous line. Return a new note, or ""."""
         self._line = line or self._line
         self._seconds[self._line] += now - self._since
         self._since = now

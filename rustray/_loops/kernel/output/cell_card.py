@@ -81,7 +81,7 @@ class CellCards:
         return self._card
 
     def lack_of_gain(self, count_cpus: Callable[[], float]) -> str:
-        """Return, once for each site, why its executions do not pay. Call this after each of them."""
+        """Return, once for each site, why its executions gain no time. Call this after each of them."""
         if self._card is None or (title := loop_of(self._card.state).title) in self._advised:
             return ""
         totals = self._card.totals()[title]
@@ -113,11 +113,11 @@ class CellCard(MapCard):
         super().__init__(state, id)
         self._sites: dict[str, SiteTotals] = {}
         self._earlier_notes: dict[str, None] = {}
-        self._timer: threading.Timer | None = None  # for an update that has come too early
+        self._timer: threading.Timer | None = None  # it sends an update that had to wait
         self._is_closed = False
 
     def follow(self, state: MapState, id: str) -> None:
-        """The next execution begins."""
+        """Show the next execution, and add the previous one to the sums."""
         self._sites = self.totals()
         self._earlier_notes = dict.fromkeys([*self._earlier_notes, *progress.sentences(self.state)])
         self.state, self.id = state, id

@@ -43,7 +43,7 @@ class _CellWriter:
         shell = kernel_shell()
         self._cell = None if shell is None else cells.CellOutput(shell, shell.get_parent(), "")
         self._cell_thread = threading.current_thread()
-        self._unwritten: deque[tuple[str, str]] = deque()  # it survives the stop button
+        self._unwritten: deque[tuple[str, str]] = deque()  # after a stop, the next `flush` writes these
         self._pace = Pace()
         self._last_kind = ""
 

@@ -99,7 +99,7 @@ class ReorderBuffer:
     Attributes
     ----------
     turn
-        It only moves forward.
+        The position up to which the output is ready. It only moves forward.
     first_unfinished
         The index of the oldest iteration that has not ended.
     lost, first_lost

@@ -19,9 +19,10 @@ from rustray._values.overlaps import is_array
 
 
 class _StandIns:
-    """A table only shows the rows. So the path of an object without a copy, such as "depots[1]", can stand for it.
+    """Loads saved rows for a table, without the notebook's objects to which they link.
 
-    A changed input has no copy either. What its iteration has put into it stands for it, because that is the result.
+    If a row has no copy of such an object, the table shows its path, such as "depots[1]". For a changed input, the
+    table shows what the iteration has put into it, because that is the result.
     """
 
     def load(self, row: Linked, index: int, read: ReadCopies, *, is_reused: bool) -> Any:

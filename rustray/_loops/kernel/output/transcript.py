@@ -19,7 +19,7 @@ class LoopTranscript(Transcript):
     """
 
     _overlap_s = 0.0
-    """By how much the plain loop would be later."""
+    """The seconds by which the plain loop would have printed the latest output later than it has arrived."""
 
     def _new_limit(self) -> OutputLimit:
         if self._is_data:
@@ -28,7 +28,7 @@ class LoopTranscript(Transcript):
         return OutputLimit(burst=4_000_000, per_second=40_000)
 
     def take(self, now: float, kind: str, text: str, source: OutputSource | None = None) -> Shown:
-        """`now` is the time at which this output has arrived."""
+        """Return what to show of an output that has arrived at the time `now`."""
         self._overlap_s = max(self._overlap_s, self._latest - now)
         return super().take(now + self._overlap_s, kind, text, source)
 

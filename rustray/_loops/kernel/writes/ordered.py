@@ -32,7 +32,7 @@ class Step(NamedTuple):
 
 
 def _compile(statements: list[ast.stmt], file: str) -> CodeType:
-    """The statements may have `continue`. They are the last ones of their iteration then."""
+    """Compile ordered lines inside a loop with one pass, so that a `continue` in them skips the rest of them."""
     loop = ast.For(ast.Name(_ONCE, ast.Store()), ast.Constant("1"), copy.deepcopy(statements), [])
     for node in ast.walk(loop):
         if isinstance(node, ast.ExceptHandler):
@@ -42,7 +42,7 @@ def _compile(statements: list[ast.stmt], file: str) -> CodeType:
 
 
 class OrderedLines:
-    """The state of one replay, besides its variables. `_loops/worker/aliases.py` explains its guards.
+    """Runs the ordered lines of one attempt. `_loops/worker/aliases.py` explains its guards.
 
     Parameters
     ----------
@@ -129,7 +129,7 @@ class OrderedLines:
         return self._inputs(self.index)[name]
 
     def watch(self, in_use: list[object], detached: list[object]) -> None:
-        """Take the `Aliases` of a row."""
+        """Watch the objects that a row also has under another name. A write that changes them refuses the loop."""
         if in_use:
             self._in_use = WatchedObject(in_use, with_generators=True)
         if detached:

@@ -2,7 +2,8 @@
 
 `_values/links.py` explains the links in a row, and `_values/changes.py` the changes. These wait until the loop has
 ended. A later input may share a changed part, and after a failure `--resume` must find the inputs as they were.
-Supposed caches wait too, but the writes do not wait for them. A shared one refuses no loop: the first row fills it.
+A change that seems only to fill a cache also waits, but it does not delay the writes. Iterations may share such a
+cache without a refusal, and the first row fills it.
 """
 
 from __future__ import annotations
@@ -59,7 +60,10 @@ CHANGED_MEANWHILE = (
 
 
 def name_twins(variables: dict[str, Any], loop: LoopCode, first_inputs: Sequence[object]) -> None:
-    """Let an input be one of several equal members of a set that the body reads. The workers get a list of them."""
+    """Give the workers a list of the equal members of each set that the body reads.
+
+    An input may be one of these members, and only its position in this list can tell it from the others.
+    """
     if not any(map(has_identity, objects_in(first_inputs[:1]).values())):
         return
     if twins := twins_in(map(variables.get, loop.linked)):
@@ -78,7 +82,7 @@ def _own_references() -> tuple[int, int]:
 
 
 def _visible_elsewhere(inventory: Inventory) -> Collection[int]:
-    """Return the ids of the objects to which not only this inventory leads, or that have two parents."""
+    """Return the ids of the objects that have a reference from outside this inventory, or two inside it."""
     of_root, of_part = _own_references()
     roots = set(map(id, inventory.roots.values()))
     shared = []
@@ -140,16 +144,15 @@ class Originals:
         self._states: dict[int, WatchedObject] | None = None
         self._passed = 0
         self._has_ordered_lines = has_ordered_lines
-        self._caches: dict[
-            int, tuple[int, ContentsChange]
-        ] = {}  # by the id of the target, with the index of its row
+        # The index of a row and its change, by the id of the changed object.
+        self._caches: dict[int, tuple[int, ContentsChange]] = {}
         self._sharing: Sharing | None = None
         self._shared_inputs = 0  # how many inputs of an iterator `_sharing` has
         self._unchecked: list[int] = []
         self._pieces = 0
 
     def inputs_for_map(self, plan: LoopPlan, *, are_private: bool) -> Inputs:
-        """Call this right before the snapshot."""
+        """Return the inputs for the map. Call this right before its snapshot."""
         inputs = self._inputs.for_map(plan, self._keep)
         if are_private:  # their changes must not reach a variable
             inputs.linker = Linker({}, is_one_receiver=False, keeps_views=True)
@@ -204,7 +207,7 @@ class Originals:
             self._passed += 1
 
     def outlast_cell(self, state: MapState) -> None:
-        """The cell ends before its rows are written. Other cells may then change the containers of the originals."""
+        """Remember the originals when the cell ends before its writes. Other cells may then change their containers."""
         waiting = [
             index
             for index in range(state.loop.written, len(state.values))
@@ -226,7 +229,7 @@ class Originals:
                 self._keep(index, self._inputs.values[index])
 
     def close(self, state: MapState) -> None:
-        """No row needs the originals any more. The results of a run must not keep them alive."""
+        """Free the originals when no row needs them any more. The results of a run must not keep them alive."""
         state.loop.use_originals(None)
         self.variables = Inventory({})
         self.changes = {}

@@ -11,7 +11,9 @@ class Phase(Enum):
     WAITING = auto()  # the cell runs, and writes the remaining rows after its last iteration
     POSTPONED = auto()  # the cell has ended, and `%rustray get` may write the remaining rows
     DAMAGED = auto()  # a write has failed. `%rustray get` may write all rows again, into new variables
-    ONLY_RESUME = auto()  # see `Obstacle`
+    ONLY_RESUME = (
+        auto()
+    )  # an `Obstacle` prevents the remaining writes, so only `--resume` can finish the loop
     WRITTEN = auto()
 
 

@@ -63,13 +63,13 @@ class Receiver:
         self._indexer = indexer
 
     def kept(self, value: ChangedLater) -> object:
-        """For `append(value)`, `add(value)` and `update(name=value)`."""
+        """Return the argument for `append(value)`, `add(value)` and `update(name=value)`."""
         if not self._is_container or isinstance(self._target, Counter):
             raise self._refusal(value)
         return value.now
 
     def unpacked(self, value: ChangedLater) -> object:
-        """For `extend(value)` and `update(value)`."""
+        """Return the argument for `extend(value)` and `update(value)`."""
         if self._is_container:
             return self._items(value)
         has_no_objects = value.items is None or has_only_scalars(value.items)
@@ -79,13 +79,13 @@ class Receiver:
         raise self._refusal(value)
 
     def starred(self, value: ChangedLater) -> object:
-        """For `update(*value)`."""
+        """Return the arguments for `update(*value)`."""
         if value.items is None or not has_only_scalars(value.items):
             raise self._refusal(value)
         return value.items
 
     def operand(self, value: ChangedLater) -> object:
-        """For `+=` and the other operators."""
+        """Return the right side for `+=` and the other operators."""
         if self._is_container:
             return self._items(value)
         if not (is_immutable(self._target) or is_array_like(self._target)):
@@ -203,7 +203,7 @@ RECEIVER_NAMES = {_RECEIVER: Receiver, _CHANGED_LATER: ChangedLater, _TYPE: type
 def with_receiver(statement: ast.stmt, line: int) -> ast.stmt:
     """Return the statement of a record, so that a `Receiver` handles each `ChangedLater` in it.
 
-    Other values cost only the test of their type. `total += _0` becomes:
+    For any other value, the statement only tests its type. `total += _0` becomes:
 
         total += Receiver(total, line).operand(_0) if type(_0) is ChangedLater else _0
     """

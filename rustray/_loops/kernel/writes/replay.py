@@ -207,7 +207,7 @@ class RunWrites(PendingWrites, ABC):
     def _advise(
         self, error: BaseException, rows: LoggedRows, *, lines_in_try: Collection[int], can_repeat: bool
     ) -> None:
-        """Add a note to the error of a write. `can_repeat` means that the rows alone allow a second attempt."""
+        """Add a note to the error of a write. With `can_repeat`, `%rustray get` could write the rows again."""
         if isinstance(error, LateRefusal):
             return
         sentences = [f"The notebook has written {counted(self.footprint.iterations, 'iteration')}."]
@@ -229,7 +229,8 @@ class RunWrites(PendingWrites, ABC):
     ) -> Iterator[None]:
         """Raise LateRefusal if the ordered lines and the workers needed their plain order in a file.
 
-        The observer's audit hook stays in the kernel, so only a loop that needs it `observes`.
+        With `observes`, the files that the lines open count too. That needs an audit hook, which Python cannot remove.
+        So only a loop that needs it asks for it.
         """
         files = attempt.files
         try:
@@ -281,6 +282,8 @@ class Replay(RunWrites):
 
     Attributes
     ----------
+    plan, inputs, start
+        The compiled loop, the inputs of its `for` line, and its circumstances.
     outside
         The objects that ordered lines may need, as the variables had them at the start of the run.
     originals
@@ -334,7 +337,7 @@ class Replay(RunWrites):
         return names
 
     def postpone(self, rows: LoggedRows, space: dict[str, Any]) -> None:
-        """The cell ends without the other writes. Other cells may run before `%rustray get` asks for them.
+        """Prepare for the end of the cell without the other writes. Other cells may run before `%rustray get`.
 
         `rows` has no records. Raises LateRefusal, because the early writes stay in the notebook.
         """
@@ -454,7 +457,10 @@ class Replay(RunWrites):
 
     @contextlib.contextmanager
     def _forbidding_draws(self) -> Iterator[None]:
-        """Between two portions, the `for` line may draw random numbers. So each portion has its own comparison."""
+        """Refuse ordered lines that draw random numbers, if the seed is set in the workers.
+
+        Between two portions, the `for` line may draw numbers. So each portion has its own comparison.
+        """
         rules = self.plan.body.loop
         if not (self.plan.ordered_lines and (rules.sets_seed or rules.has_seed_option)):
             yield
@@ -516,7 +522,7 @@ class Replay(RunWrites):
                 bar.update(int(records is not None))
             for live in live_inputs:
                 live.check_next(index)
-            # In the second run of a cell, the last iteration may restore the state of the start.
+            # Check early too. In the second run of a cell, the last iteration may restore the state of the start.
             if index < 2 and plan.changes_rows and plan.ordered_lines:
                 attempt.check()
 

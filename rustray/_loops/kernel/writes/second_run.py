@@ -24,18 +24,18 @@ from rustray._values.overlaps import can_collect
 from rustray._values.parts import is_mutable
 
 SEARCHED_OBJECTS = 100
-"""So many parts of a variable are searched for its file."""
+"""This many parts of a variable are searched for its file."""
 
 
 def is_result(value: object) -> bool:
-    """Return whether a written variable keeps data. A figure or a bar only shows some."""
+    """Return whether a written variable keeps data. A figure or a progress bar only shows data."""
     return not (
         isinstance(value, ModuleType | FunctionType) or is_figure_part(value) or is_progress_bar(value)
     )
 
 
 def keeps_items(space: Mapping[str, object], names: Iterable[str], write_lines: Iterable[str]) -> bool:
-    """Return `LoopKind.keeps_items` for these collected variables."""
+    """Return whether one of these variables keeps the single results, as a list does. A sum and a file do not."""
     summed = {re.split(r"\W", line)[0] for line in write_lines if " += " in line}
     for name in names:
         value = space.get(name)

@@ -36,7 +36,10 @@ _FACTORIES = None, int, float, list, dict, set
 
 
 def new_variables(loop: Loop, space: dict[str, Any]) -> frozenset[str]:
-    """Call this before anything else looks at the variables, because each further reference hides one."""
+    """Return the variables that each run of the cell creates anew.
+
+    Call this before other code refers to their objects, because an object with a further reference counts as older.
+    """
     above = read_statements(list(map(ast.fix_missing_locations, loop.above)))
     # After `total = total.copy()`, a second run of the cell would not begin anew.
     created = above.always_binds.difference(above.reads) & space.keys()
@@ -114,7 +117,7 @@ def _new_files(loop: Loop, space: Mapping[str, object]) -> set[str]:
 
 
 def _truncates(call: ast.Call) -> bool:
-    """The mode is the second argument of `open`, and the only one of `Path.open`."""
+    """Return whether a call empties a file. The mode is the second argument of `open`, and the first of `Path.open`."""
     modes = [keyword.value for keyword in call.keywords if keyword.arg == "mode"] or call.args[:2]
     match modes:
         case [*_, ast.Constant(str(mode))] if called_name(call) == "open":
