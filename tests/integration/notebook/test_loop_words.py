@@ -56,7 +56,7 @@ def later_texts(notebook: Notebook, name: str) -> str:
     assert not notebook.run(SETUP).error
     fetched = notebook.run(f"%rustray get {name}")
     views = [f"%rustray runs {name}", f"page({name!r})", f"print(rustray_cells[{name!r}]._repr_html_())"]
-    shown = [*map(notebook.run, views), notebook.run(loop(name, "pass", "--resume"))]
+    shown = [*map(notebook.run, views), notebook.run(loop(name, "pass", "--resume force"))]
     assert not any(cell.error for cell in shown), text_of(*shown)
     return text_of(fetched, *shown, notebook.run(f"%rustray runs {name}"))
 
@@ -86,7 +86,6 @@ def test_a_stopped_and_resumed_loop(notebook: Notebook, tmp_path: Path) -> None:
 
 
 def test_a_loop_that_cannot_start(notebook: Notebook) -> None:
-    cell = notebook.start(loop("too_large", "pass", "--num-cpus 64"))
-    notebook.read_text("64")
-    notebook.interrupt()
-    assert_words_of_loops(text_of(notebook.finish(cell)))
+    text = text_of(notebook.run(loop("too_large", "pass", "--num-cpus 64")))
+    assert "can never be scheduled" in text
+    assert_words_of_loops(text)

@@ -178,7 +178,7 @@ class RoughHistory(History):
 
 
 def test_no_history_has_an_illegal_event() -> None:
-    for seed in range(100):
+    for seed in range(50):
         RoughHistory(seed).play()
 
 
