@@ -30,10 +30,6 @@ from rustray._runtime.client.objects import ObjectRef, dismiss_error
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import auto_init, is_connected
 
-CHANGED = (
-    "rustray: A call of {}() has changed {}, but only in its worker. Your program and other workers do not see the "
-    "change. Return what you need as the value of the call."
-)
 EXIT_S = 10.0
 """Seconds to wait for processes that are ending. A process on a hanging disk must not block the script forever."""
 EXIT_POLL_S = 0.005
@@ -102,7 +98,11 @@ class Workers:
             self._noted.add(variable)
         if " " not in variable:  # otherwise it is a description, such as "the function"
             variable = f"`{variable}`"
-        print(CHANGED.format(function, variable), file=sys.stderr)
+        print(
+            f"rustray: A call of {function}() has changed {variable}, but only in its worker. Your program and other "
+            "workers do not see the change. Return what you need as the value of the call.",
+            file=sys.stderr,
+        )
 
     def interrupt(self, force: bool = False) -> None:
         """End the running and the waiting calls. `force` kills the processes of running tasks."""

@@ -10,4 +10,4 @@ from rustray._maps.saved.lookup.map_values import UNSEEN
 
 def notes_of(results: Any) -> list[str]:
     """Return the notes, except the note about unseen files. A thread that an earlier test has left could cause it."""
-    return [note for note in progress.sentences(results._state) if note != UNSEEN.format("depends_on")]
+    return [note for note in progress.sentences(results._state) if note != UNSEEN.format(option="depends_on")]

@@ -128,7 +128,7 @@ class NodeConnections:
         if is_reachable and not channel.closed:
             self._join(channel, hello)
         else:
-            text = nodes.NO_WAY_BACK.format(hello.spec["address"])
+            text = nodes.NO_WAY_BACK.format(address=hello.spec["address"])
             self._refuse(channel, node_head.JoinRefused("unable", text))
 
     def _join(self, channel: Channel, hello: node_head.Join) -> None:

@@ -49,8 +49,8 @@ NODE_TIMEOUT_S = 3.0
 HUNG_S = 10.0
 """The limit for a node that still accepts connections. Such a node may be busy, swap memory, or be stopped briefly."""
 NO_WAY_BACK = (
-    "the cluster cannot connect back to this program at {}. A tunnel, a firewall or address translation may prevent "
-    "it. Connect through SSH instead: init ssh://HOST"
+    "the cluster cannot connect back to this program at {address}. A tunnel, a firewall or address translation may "
+    "prevent it. Connect through SSH instead: init ssh://HOST"
 )
 
 
@@ -281,7 +281,7 @@ class NodeMembership(HeadPart):
             link, other = (links[number] for number in chosen)
             cause = f"it and {other.name} could not reach each other"
             if link.number in gateways:
-                cause += f", or {NO_WAY_BACK.format(link.info['address'])}"
+                cause += f", or {NO_WAY_BACK.format(address=link.info['address'])}"
             self._disconnect(link.name, cause)
 
     def _with_drivers(self) -> set[NodeNumber]:

@@ -9,10 +9,6 @@ from collections.abc import Iterable
 
 MAX_FILES = 100_000
 """The most paths to remember. Beyond it, the record starts again, so that its memory stays bounded."""
-NOTE = (
-    "Different workers have replaced the file {}, so some of their writes may be lost. Give each input "
-    "its own file, or its own chunks of a Zarr array. Or return the values, and write them in your program."
-)
 
 
 class Overwrites:
@@ -31,5 +27,9 @@ class Overwrites:
         for path in sorted(paths):
             if self._writers.setdefault(path, worker) != worker:
                 self._has_note = True
-                return NOTE.format(path)
+                return (
+                    f"Different workers have replaced the file {path}, so some of their writes may be lost. Give each "
+                    "input its own file, or its own chunks of a Zarr array. Or return the values, and write them in "
+                    "your program."
+                )
         return None

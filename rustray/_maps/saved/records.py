@@ -48,7 +48,8 @@ class PlannedWrites(NamedTuple):
 
 NO_RUN = "There was no earlier failed or stopped run to resume."
 LEFT_OUT = (
-    "it leaves out {} of the earlier run that wrote files, but whose results are not in the notebook. Loop over all "
+    "it leaves out {inputs} of the earlier run that wrote files, but whose results are not in the notebook. Loop "
+    "over all "
     "inputs with --resume, which computes only the missing ones. To give these results up, use --resume force."
 )
 

@@ -26,10 +26,6 @@ from rustray._runtime.client.setup_steps import HOOK, AssignedVariable, Step, ca
 
 F = TypeVar("F", bound=Callable[[], object])
 
-REMOVED_LINE = (
-    "rustray: {} no longer uses {}. Your program keeps the effects of its earlier version, but new workers do not "
-    "have them. If that matters, undo them in the step, or restart your program."
-)
 _used_names: dict[str, frozenset[str]] = {}
 """The names in the code of the last version of each step."""
 
@@ -145,7 +141,12 @@ def _report_removed_lines(name: str, title: str, used: frozenset[str]) -> None:
     removed = _used_names.get(name, used) - used - vars(builtins).keys()
     _used_names[name] = used
     if removed:
-        print(REMOVED_LINE.format(title, ", ".join(f"`{word}`" for word in sorted(removed))), file=sys.stderr)
+        words = ", ".join(f"`{word}`" for word in sorted(removed))
+        print(
+            f"rustray: {title} no longer uses {words}. Your program keeps the effects of its earlier version, but new "
+            "workers do not have them. If that matters, undo them in the step, or restart your program.",
+            file=sys.stderr,
+        )
 
 
 def _changed_since(earlier: dict[str, str]) -> frozenset[str]:

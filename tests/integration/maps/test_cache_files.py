@@ -240,7 +240,7 @@ def test_depends_on_names_what_the_note_asks_for() -> None:
     write_number("ax", 1)
     write_number("bx", 1)
     for _miss_and_hit in range(2):
-        assert progress.sentences(sweep(HIDDEN, ["a", "b"])._state) == [UNSEEN.format("depends_on")]
+        assert progress.sentences(sweep(HIDDEN, ["a", "b"])._state) == [UNSEEN.format(option="depends_on")]
     for number, option in enumerate(["?x", [Path("ax"), "bx"], ".", lambda x: x + "x"], 2):
         first = sweep(HIDDEN, ["a", "b"], depends_on=option)
         assert sweep(HIDDEN, ["a", "b"], depends_on=option) == first
@@ -396,7 +396,7 @@ def test_the_files_of_a_loading_cause_no_note() -> None:
     source = "import rustray\nmodel = rustray.per_worker(lambda: len(open('weights').read()))\ndef f(x): return model()"
     for size in range(10_000, 10_004):  # the first loading in each worker also imports modules
         Path("weights").write_text("1" * size)
-        assert UNSEEN.format("depends_on") not in progress.sentences(sweep(source, [0])._state)
+        assert UNSEEN.format(option="depends_on") not in progress.sentences(sweep(source, [0])._state)
 
 
 def test_network_traffic_causes_no_note() -> None:

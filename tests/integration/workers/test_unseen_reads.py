@@ -65,7 +65,7 @@ def has_note(name: str, count: int = 1, **options: Any) -> bool:
     # The first call in a worker imports modules, which explains any read.
     rustray.map(function, [-1], cache=True, **options)
     results = rustray.map(function, range(count), cache=True, **options)
-    return UNSEEN.format("depends_on") in progress.sentences(results._state)
+    return UNSEEN.format(option="depends_on") in progress.sentences(results._state)
 
 
 @pytest.mark.parametrize("name", ["sleep", "sleep_unobserved"])

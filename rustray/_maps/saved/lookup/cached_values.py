@@ -27,11 +27,6 @@ from rustray._runtime.fingerprints.values.fingerprints import IGNORE_PART, KEY_B
 from rustray._runtime.fingerprints.values.ignoring import changes_to_itself
 from rustray._storage.durable.access import in_store
 
-LIBRARY_OBJECT = (
-    " A library's object may contain a random name, a time or a counter. If you have not changed it, create it in the "
-    "cached {}."
-)
-
 
 class CachedValues:
     """The cached values of one fingerprint.
@@ -131,5 +126,8 @@ def _library_advice(lookup: Lookup, before: dict[str, bytes]) -> str:
     now = lookup.fingerprint().parts
     parts = differing(before, now)
     if parts and all(differs_only_inside(before.get(part, b""), now.get(part, b"")) for part in parts):
-        return LIBRARY_OBJECT.format("cell" if lookup.is_cell else "function")
+        return (
+            " A library's object may contain a random name, a time or a counter. If you have not changed it, create "
+            f"it in the cached {'cell' if lookup.is_cell else 'function'}."
+        )
     return ""

@@ -115,7 +115,7 @@ class SavedCellValues(SavedMapValues):
             line += f" Not compared: {', '.join(f'`{name}`' for name in ignored)}."
         self._notes_of_hit = [HitNote(line)]
         if any(earlier.manifest.may_miss_files for earlier in cached.manifests.continued.values()):
-            self._notes_of_hit.append(UNSEEN.format(self._lookup.depends_on_option))
+            self._notes_of_hit.append(UNSEEN.format(option=self._lookup.depends_on_option))
         self._lookup.note_lost_rows(cached.manifests, record)
         compared = self._seeds()
         outcome = Outcome(

@@ -46,13 +46,6 @@ Token = int | str | None
 
 NOTABLE_S = 10.0
 """If the new process takes longer than this, the user gets a note that explains the wait."""
-SLOW_IMPORT = (
-    "A new process is importing {}, to find what your program has changed in it. To avoid this, import rustray first, "
-    "and change your modules only after all imports."
-)
-SLOW_DATA = (
-    "A new process is importing {}, to find what your program has changed in its data. This happens once."
-)
 _PROGRAM = f"""
 import pickle, sys
 sys.path[:], request = pickle.load(sys.stdin.buffer)
@@ -164,7 +157,10 @@ def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes
     for local in filter(baseline.has_deferred, doubted):
         baseline.record_deferred(local)
     if any(origins.nodes[id(local.module)].state.attributes for local in doubted):
-        notice = SLOW_IMPORT.format(doubted[0].package)
+        notice = (
+            f"A new process is importing {doubted[0].package}, to find what your program has changed in it. To avoid "
+            "this, import rustray first, and change your modules only after all imports."
+        )
         roots, descriptions, errors, opened, _changed_by = _ask_new_process(
             doubted[0], names, sources, notice
         )
@@ -186,7 +182,13 @@ def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes
 @without_garbage_collection()
 def complete(incomplete: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> None:
     """Record the deferred variables of modules, and compare them with a new import. Raises SerializationError."""
-    answer = _ask_new_process(incomplete[0], names, sources, SLOW_DATA.format(incomplete[0].name))
+    answer = _ask_new_process(
+        incomplete[0],
+        names,
+        sources,
+        f"A new process is importing {incomplete[0].name}, to find what your program has changed in its data. This "
+        "happens once.",
+    )
     with baseline.lock:
         for local in incomplete:
             local.is_in_doubt = True  # after an interrupt, the next call then corrects the whole module
