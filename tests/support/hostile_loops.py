@@ -18,9 +18,8 @@ import tempfile
 import textwrap
 
 from rustray._base.errors import OptionError
-from rustray._base.text.hidden_names import with_user_names
+from rustray._loops.advice import earlier_iteration
 from rustray._loops.kernel.writes.replay import IN_TRY
-from rustray._loops.worker.guards import EARLIER_ITERATION
 from tests.support import changing_values, hidden_changes
 from tests.support.loops import assert_equal_variables, described
 from tests.support.loops_in_process import LocalNotebook
@@ -387,7 +386,7 @@ def _variables(cell: str, seed: int, *, with_tables: bool, is_plain: bool) -> di
 def is_documented(error: Exception) -> bool:
     """Return whether an error explains a variable of an earlier iteration, or a `try` around an ordered line."""
     if isinstance(error, NameError):
-        return with_user_names(EARLIER_ITERATION.format(error.name)) in str(error)
+        return earlier_iteration(error.name).summary in str(error)
     notes = " ".join(getattr(error, "__notes__", []))
     return isinstance(error, ZeroDivisionError) and IN_TRY in notes
 

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from rustray._base.errors.task_error import Frame, RustRayError, TaskError
+from rustray._base.system.documentation import docs_folder
 
 __all__ = [
     "ActorAlreadyExistsError",
@@ -28,6 +29,7 @@ __all__ = [
     "DurableStoreError",
     "GetTimeoutError",
     "InfeasibleError",
+    "LoopRefused",
     "MapError",
     "NotCommittedError",
     "ObjectLostError",
@@ -249,6 +251,48 @@ class DeserializationError(SerializationError):
 
 class OptionError(RustRayError, ValueError, TypeError):
     """An option does not exist, or its value is not allowed."""
+
+
+class LoopRefused(OptionError):
+    """A loop below `%%remote --map` cannot run in parallel. docs/refusals.md explains each rule, and how to repair it.
+
+    A notebook shows the text of this error as a `UsageError`, without a traceback.
+
+    Attributes
+    ----------
+    rule
+        The name of the rule that the loop has broken, such as "early-exit".
+    reason
+        What the loop does that breaks this rule.
+    line
+        The line that `reason` names, or None.
+    function
+        The function that has this line, if the loop is refused before the cell runs. Otherwise "".
+    remedies
+        What to do. The first one repairs the loop.
+    details
+        Further sentences, such as which variables the notebook has removed.
+    """
+
+    line: int | None = None
+    function = ""
+
+    def __init__(self, reason: str, remedy: str = "", *, rule: str = "") -> None:
+        super().__init__(reason)
+        self.rule = rule
+        self.reason = reason
+        self.remedies = [remedy]
+        self.details: list[str] = []
+
+    @property
+    def summary(self) -> str:
+        """The reason and the first remedy, for a note."""
+        place = f"in `{self.function}`, " if self.function else ""
+        return f"{place}{self.reason} {self.remedies[0]}"
+
+    def __str__(self) -> str:
+        section = f"Rule {self.rule}: see {docs_folder()}/refusals.md#{self.rule}"
+        return "\n".join([f"%%remote --map: {self.summary}", *self.details, *self.remedies[1:], section])
 
 
 class UnsupportedError(RustRayError, NotImplementedError):

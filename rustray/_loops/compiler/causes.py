@@ -22,7 +22,7 @@ class Cause(NamedTuple):
 
 
 def first_cause(work: ast.expr, effects: Effects, fission: Fission) -> Cause:
-    """`work` is a part of an ordered statement."""
+    """Return the first reason for which `work`, a part of an ordered statement, must run in the kernel."""
     history = list(fission.history.values())
     changed = history[0].ordered
     used = effects.used_by(work) & fission.ordered

@@ -31,7 +31,7 @@ class ReadColumns(NamedTuple):
 
 
 class _Access(NamedTuple):
-    """`rows` is the first index of `loc` or `at`, or None for whole columns."""
+    """One read or write of columns. `rows` is the first index of `loc` or `at`, or None for whole columns."""
 
     root: ast.Name
     labels: list[object]

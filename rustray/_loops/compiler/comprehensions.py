@@ -19,14 +19,14 @@ from collections.abc import Iterator
 from types import FunctionType
 from typing import Any, NamedTuple
 
-from rustray._base.errors import OptionError, TaskError
+from rustray._base.errors import LoopRefused
 from rustray._base.text.hidden_names import input_name, local_name, result_name, with_user_names
 from rustray._cells.options import RemoteOptions
-from rustray._loops.compiler.syntax import blocks_of, names_in, refusal
+from rustray._loops.compiler.syntax import blocks_of, names_in
 from rustray._loops.worker.aliases import all_objects
+from rustray._maps.loops.rules import Rule
 
 Expression = ast.ListComp | ast.SetComp | ast.DictComp
-AS_STATEMENT = "If the repair needs lines of its own, write the comprehension as a `for` loop."
 _KINDS: dict[type, type] = {ast.ListComp: list, ast.SetComp: set, ast.DictComp: dict}
 
 
@@ -53,7 +53,10 @@ class Comprehension(NamedTuple):
 
 
 def comprehensions_in(statement: ast.stmt, *, with_inner: bool = False) -> Iterator[Comprehension]:
-    """Yield the comprehensions that a statement evaluates at most once outside of its blocks, and perhaps theirs."""
+    """Yield the comprehensions that a statement evaluates at most once, outside of its blocks.
+
+    `with_inner` adds the comprehensions inside these.
+    """
     target = ""
     evaluated: ast.AST = statement
     match statement:
@@ -119,7 +122,7 @@ def _lower(expression: Expression, target: str, outer: tuple[str, ...]) -> Compr
 
 
 def check_options(comprehension: Comprehension, options: RemoteOptions) -> None:
-    """Raise OptionError for an option that needs a `for` statement."""
+    """Raise LoopRefused for an option that needs a `for` statement."""
     if options.background:
         option, problem = "-b", "the cell would end before it has its value"
     elif options.wanted:
@@ -128,9 +131,10 @@ def check_options(comprehension: Comprehension, options: RemoteOptions) -> None:
         option, problem = "--keep-errors", "it would lack the items that have failed"
     else:
         return
-    raise refusal(
+    raise Rule.OPTION_CONFLICT.error_at(
         comprehension.loop.lineno,
-        f"has a comprehension, and with {option} {problem}. Remove {option}, or write a `for` loop.",
+        f"has a comprehension, and with {option} {problem}.",
+        f"Remove {option}, or write a `for` loop.",
     )
 
 
@@ -143,8 +147,10 @@ def collecting(comprehension: Comprehension, space: dict[str, Any]) -> Iterator[
         _check_closures(comprehension, container)
     except BaseException as error:
         container.clear()  # the traceback keeps this frame
-        if isinstance(error, OptionError) and not isinstance(error, TaskError):
-            error.args = (f"{with_user_names(str(error))}\n{AS_STATEMENT}",)
+        if isinstance(error, LoopRefused):
+            error.remedies.append(
+                "If the repair needs lines of its own, write the comprehension as a `for` loop."
+            )
         if hasattr(error, "__notes__"):
             error.__notes__ = list(map(with_user_names, error.__notes__))
         raise
@@ -154,7 +160,7 @@ def collecting(comprehension: Comprehension, space: dict[str, Any]) -> Iterator[
 
 
 def _check_closures(comprehension: Comprehension, container: object) -> None:
-    """In plain Python, all functions of `[lambda: x for x in xs]` share one `x`. Here each iteration has its own."""
+    """Refuse `[lambda: x for x in xs]`. Its functions share one `x` in plain Python, but would each have their own."""
     expression = comprehension.expression
     own = {name.id for name in names_in(*(generator.target for generator in expression.generators))}
     own.update(comprehension.outer)
@@ -166,8 +172,8 @@ def _check_closures(comprehension: Comprehension, container: object) -> None:
         # If another function has created a lambda, the name of that function comes first.
         if type(value) is FunctionType and value.__code__.co_qualname.startswith("<"):
             for name in sorted(captured.intersection(value.__code__.co_freevars)):
-                raise refusal(
+                raise Rule.CLOSURE.error_at(
                     expression.lineno,
-                    f"keeps a lambda that reads `{name}` later, when plain Python has only the last `{name}`. "
+                    f"keeps a lambda that reads `{name}` later, when plain Python has only the last `{name}`.",
                     f"Give the lambda the parameter {name}={name}.",
                 )

@@ -11,24 +11,17 @@ import linecache
 from collections.abc import Collection, Iterator, Mapping
 from types import FunctionType
 
-from rustray._base.errors import OptionError
 from rustray._base.system.modules import imported
-from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.kernel.reads import assigned_globals, code_in
 from rustray._integrations.random_numbers import is_generator
 from rustray._integrations.registry import integration
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.scope import BodyScope, Variables
-from rustray._loops.compiler.syntax import REFUSAL_PREFIX
-
-HAS_COPY = (
-    "`{0}` has a function that uses `{1}`, and `{1}` changes during the loop. But Polars gives this function a copy "
-    "of its own. Create the expression in the body of the loop."
-)
+from rustray._maps.loops.rules import Rule
 
 
 def check_hidden_functions(scope: BodyScope, read: Mapping[str, object], changing: Collection[str]) -> None:
-    """The loop has the values `read`, and assigns or changes the variables `changing`. Raises OptionError."""
+    """Raise LoopRefused if a function inside the values `read` uses one of the loop's `changing` variables."""
     if not imported("polars"):
         return
     for variable in sorted(read):
@@ -47,7 +40,11 @@ def check_hidden_functions(scope: BodyScope, read: Mapping[str, object], changin
             name for function in functions for name in _changed_by(function, scope) if name in names
         )
         if changed:
-            raise OptionError(REFUSAL_PREFIX + with_user_names(HAS_COPY.format(variable, min(changed))))
+            raise Rule.CLOSURE.error(
+                f"`{variable}` has a function that uses `{min(changed)}`, and `{min(changed)}` changes during the "
+                "loop. But Polars gives this function a copy of its own.",
+                "Create the expression in the body of the loop.",
+            )
 
 
 def _changed_by(function: FunctionType, scope: BodyScope) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """Finds the name that a slow or refused cell should give to `--map`. Nothing here runs code, or measures it.
 
-The card, the note on slow lines and the refusals all get their line from `better_name`. A wrong guess costs only the
-advice. But the user will follow it, so it stays away from a name that could change the results.
+The card, the note on slow lines and the refusals all get their line from `better_name`. A wrong guess affects only the
+advice. But the user will follow it, so this module never advises a name that could change the results.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from rustray._cells.code.assigned_names import edited_paths, top_level
 from rustray._cells.code.uses import Action, find_uses
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler import guesses
-from rustray._loops.compiler.choice import likely_refusal, may_be_slow
+from rustray._loops.compiler.choice import check_source, may_be_slow
 from rustray._loops.compiler.locate import LOOPS, Loop, all_candidates, for_line, target_names
 from rustray._loops.compiler.quick import count_inputs
 from rustray._loops.compiler.scope import BodyScope, Variables
@@ -68,6 +68,8 @@ def line_with(
     options = dataclasses.replace(options, loop_names=tuple(dict.fromkeys(names)))
     try:
         sites = choose_sites(statements, options, variables).sites
+        for site in sites:
+            check_source(site.loop, options_in(site.function, options, variables.space), variables)
     except OptionError:
         return ""
     for site in sites:
@@ -81,8 +83,6 @@ def line_with(
         without_function = variables._replace(on_cluster={site.function_name: ()})
         outer = replaced(outer, [(site.loop.node, ast.Pass())])
         if _may_change_process(outer, statements, without_function) or _may_be_steps(site.loop, outer):
-            return ""
-        if likely_refusal(site.loop, options_in(site.function, options, variables.space), variables):
             return ""
     others = ", and keep your other options" if len(options.given) > 1 else ""
     return f"`{' '.join(['%%remote --map', *options.loop_names])}`{others}."

@@ -12,11 +12,6 @@ from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.scope import BodyScope
 from rustray._loops.compiler.syntax import calls_in, names_in
 
-LATE_PAUSE = (
-    "`{}` depends on an ordered line, so the notebook pauses, and the workers do not. To keep a rate limit, move the "
-    "pause above the ordered lines."
-)
-
 
 def _is_sleep(call: ast.Call, scope: BodyScope) -> bool:
     if (function := scope.function(call)) is not None:
@@ -47,7 +42,7 @@ def is_pause(statement: ast.stmt, effects: Effects) -> bool:
 
 
 def follows_call_of_worker(pause: ast.stmt, effects: Effects, ordered: list[ast.stmt]) -> bool:
-    """If all slow calls above a pause are in the `ordered` statements, the pause is for them, and stays with them."""
+    """Return whether a worker runs a slow call above a pause. Otherwise the pause belongs to the `ordered` lines."""
 
     def slow_calls(statements: list[ast.stmt]) -> int:
         start = pause.lineno, pause.col_offset
@@ -62,4 +57,7 @@ def note_late_pauses(ordered: Iterable[list[ast.stmt]], scope: BodyScope) -> Non
     for statements in ordered:
         for call in calls_in(*statements):
             if _is_sleep(call, scope):
-                note_once(LATE_PAUSE.format(ast.unparse(scope.original(call))))
+                note_once(
+                    f"`{ast.unparse(scope.original(call))}` depends on an ordered line, so the notebook pauses, and "
+                    "the workers do not. To keep a rate limit, move the pause above the ordered lines."
+                )

@@ -108,7 +108,7 @@ class Workload:
         return is_of_notebook or name in self._candidate.definitions
 
     def _is_small_helper(self, name: str) -> bool:
-        """A definition in the cell replaces the function that an earlier run has left."""
+        """Return whether a function of the notebook `_is_small`. A definition in the cell replaces an older one."""
         definition = self._candidate.definitions.get(name)
         if definition is None:
             function = self._scope.values[name]

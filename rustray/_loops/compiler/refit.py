@@ -84,7 +84,7 @@ def _receiver(call: ast.Call) -> ast.expr:
 
 
 def _chained_calls(statement: ast.stmt, name: str) -> list[ast.Call]:
-    """Return the calls of `model.set_params(...).fit(...)`, or the one that a statement has. It always runs them."""
+    """Return the calls of `set_params` and `fit` on the variable `name` that a statement always runs."""
     nodes = list(top_level([statement]))
     optional = set(top_level(node for node in nodes if isinstance(node, _MAY_SKIP)))
     calls: list[ast.Call] = []

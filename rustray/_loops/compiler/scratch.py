@@ -27,7 +27,7 @@ class Setting(NamedTuple):
 
 
 class ScratchProof(NamedTuple):
-    """A scratch variable, the settings of each statement that has some, and the other ways to its object.
+    """A scratch variable, the settings of each statement that has some, and the other paths to its object.
 
     For an estimator, `fits` has the statements that fit it.
     """
@@ -100,7 +100,7 @@ def keys_before_each_use(
     keys = tuple(dict.fromkeys(key for step in steps.values() for key in step.keys))
 
     def is_safe(block: list[ast.stmt], count: int) -> bool:
-        """The first `count` keys are set already."""
+        """Return whether a block sets the keys before it uses the object. The first `count` keys are set already."""
         for statement in block:
             if count == len(keys):
                 break

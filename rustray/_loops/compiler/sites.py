@@ -10,21 +10,22 @@ loop changes, makes a setting in a library, or has most of the work. Each of the
 from __future__ import annotations
 
 import ast
+import copy
 import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from rustray._base.errors import OptionError
+from rustray._base.errors import LoopRefused
 from rustray._base.text.hidden_names import local_name
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.choice import (
-    certain_refusal,
+    check_source,
     choose_loop,
     has_slow_loop,
     leaves_work_to_calls,
     may_be_slow,
-    reason_of,
+    needs_real_objects,
 )
 from rustray._loops.compiler.functions import (
     FunctionCell,
@@ -46,7 +47,8 @@ from rustray._loops.compiler.locate import (
     target_names,
 )
 from rustray._loops.compiler.scope import Variables
-from rustray._loops.compiler.syntax import REFUSAL_PREFIX, names_in, replaced
+from rustray._loops.compiler.syntax import names_in, replaced
+from rustray._maps.loops.rules import Rule
 
 
 class Site(NamedTuple):
@@ -61,7 +63,7 @@ class Site(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Unlike the number of its line, this survives an edit of the cell."""
+        """A name such as "scan for rate". Unlike the number of its line, it survives an edit of the cell."""
         return f"{self.function_name} for {', '.join(target_names(self.loop.statement))}".strip()
 
 
@@ -71,7 +73,7 @@ class CellSites(NamedTuple):
     Attributes
     ----------
     sites
-        Those that are known before the cell runs.
+        The sites that are known before the cell runs.
     functions
         The functions whose calls have sites. Without a name, each call chooses its own, with `site_of_call`.
     note
@@ -90,7 +92,7 @@ class CellSites(NamedTuple):
 
 
 def choose_sites(statements: list[ast.stmt], options: RemoteOptions, variables: Variables) -> CellSites:
-    """Raises OptionError if the source shows that the cell is refused."""
+    """Return the sites of a cell. Raises LoopRefused if the source shows that the cell is refused."""
     if options.loop_names:
         return _named_sites(statements, options, variables)
     if functions := _functions_with_loops(statements, options, variables):
@@ -149,14 +151,14 @@ def _named_sites(statements: list[ast.stmt], options: RemoteOptions, variables: 
     scopes = [statements, *(function.statements for function in functions.values())]
     possible = {name for scope in scopes for each in all_candidates(scope) for name in each.variables}
     for name in sorted(set(names) - possible):
-        choices = f"Its loops have these names: {', '.join(sorted(possible))}." if possible else ""
+        choices = f"Its loops have these names: {', '.join(sorted(possible))}." if possible else "Add one."
         if any(isinstance(node, ast.GeneratorExp) for scope in scopes for node in top_level(scope)):
             choices += (
                 " A generator expression counts only with square brackets, as in sum([f(x) for x in xs])."
             )
-        raise OptionError(
-            f"{REFUSAL_PREFIX}neither this cell, nor a plain function of the notebook that its lines call, has a loop "
-            f"over `{name}`. {choices}".strip()
+        raise Rule.UNSUPPORTED_LOOP.error(
+            f"neither this cell, nor a plain function of the notebook that its lines call, has a loop over `{name}`.",
+            choices,
         )
     named = [_Named(candidate, None) for candidate in named_candidates(statements, names)]
     in_kernel = replaced(statements, [(candidate.node, ast.Pass()) for candidate, _none in named])
@@ -168,9 +170,9 @@ def _named_sites(statements: list[ast.stmt], options: RemoteOptions, variables: 
     named = [each for each in named if each in slow or with_slow_loop.isdisjoint(each.candidate.variables)]
     repeats = len(named) > 1 or any(each.function or each.candidate.is_inner for each in named)
     if repeats and (option := needs_own_loop(options)):
-        raise OptionError(
-            f"{REFUSAL_PREFIX}{option} needs a loop that runs once, but this cell may run a named loop several times. "
-            f"Remove {option}, or the names after --map."
+        raise Rule.OPTION_CONFLICT.error(
+            f"{option} needs a loop that runs once, but this cell may run a named loop several times.",
+            f"Remove {option}, or the names after --map.",
         )
     sites = [_read_site(statements, each, options, variables) for each in named]
     with_sites = [name for name in functions if any(site.function is functions[name] for site in sites)]
@@ -187,8 +189,9 @@ def _read_site(
         check_function(function.definition)
         loop = read_loop(function.statements, candidate, options_in(function, options, variables.space))
         check_loop(function, loop)
-    except OptionError as error:
-        raise OptionError(f"{REFUSAL_PREFIX}in `{function.definition.name}`, {reason_of(error)}") from None
+    except LoopRefused as refusal:
+        refusal.function = function.definition.name
+        raise
     return Site(loop, function)
 
 
@@ -198,39 +201,45 @@ def _read_site(
 def _functions_with_loops(
     statements: list[ast.stmt], options: RemoteOptions, variables: Variables
 ) -> list[str]:
-    """Return the functions whose loops replace that of the cell. Raises OptionError if none can run in parallel."""
+    """Return the functions whose loops replace that of the cell. Raises LoopRefused if none can run in parallel."""
     functions = functions_called_by(statements, statements, variables, enters_loops=False)
     if not (functions and leaves_work_to_calls(statements, variables)):
         return []
-    reasons = {
+    refusals = {
         name: _refusal_in_source(function, options_in(function, options, variables.space), variables)
         for name, function in functions.items()
         if has_slow_loop(function.statements, variables)
     }
     option = needs_own_loop(options)
-    if not (option or all(reasons.values())):
-        return list(reasons)
-    if find_candidates(statements) or not reasons:
+    if not (option or all(refusals.values())):
+        return list(refusals)
+    if find_candidates(statements) or not refusals:
         return []
     if option:
-        raise OptionError(
-            f"{REFUSAL_PREFIX}{option} needs a loop in the cell itself, but this loop is in `{next(iter(reasons))}`. "
-            f"Remove {option}, or move the loop into the cell."
+        raise Rule.OPTION_CONFLICT.error(
+            f"{option} needs a loop in the cell itself, but this loop is in `{next(iter(refusals))}`.",
+            f"Remove {option}, or move the loop into the cell.",
         )
-    sentences = [f"in `{name}`, {reason}" for name, reason in reasons.items()]
-    raise OptionError(REFUSAL_PREFIX + "\nAnd ".join(sentences))
+    first, *others = filter(None, refusals.values())
+    first.details += [f"And {other.summary}" for other in others]
+    raise first
 
 
-def _refusal_in_source(function: FunctionCell, options: RemoteOptions, variables: Variables) -> str:
+def _refusal_in_source(
+    function: FunctionCell, options: RemoteOptions, variables: Variables
+) -> LoopRefused | None:
     try:
         site, _note = site_of_call(function, options, variables)
-    except OptionError as error:
-        return reason_of(error)
-    return certain_refusal(site.loop, options, variables)
+        if not needs_real_objects(site.loop):
+            check_source(site.loop, options, variables)
+    except LoopRefused as refusal:
+        refusal.function = function.definition.name
+        return copy.copy(refusal)  # a copy has no traceback, which would keep the user's variables alive
+    return None
 
 
 def site_of_call(function: FunctionCell, options: RemoteOptions, variables: Variables) -> tuple[Site, str]:
-    """Return the one site of a function, and the note of its `Choice`. Raises OptionError."""
+    """Return the one site of a function, and the note of its `Choice`. Raises LoopRefused."""
     check_function(function.definition)
     loop, note = choose_loop(function.statements, options, variables)
     check_loop(function, loop)

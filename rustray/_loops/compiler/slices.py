@@ -94,10 +94,10 @@ def may_change_items(effects: Effects) -> set[str]:
 
 
 def _can_be_inputs(items: list[object]) -> bool:
-    """Judge the items by the first two. Each input brings its own copy of all its parts.
+    """Return whether the items should become inputs, judged by the first two.
 
-    So items with a common generator stay in their variable, where it gets streams. So do items with a large common
-    part, and the guards refuse their change.
+    Each input brings its own copy of all its parts. So items with a common generator stay in their variable,
+    where it gets streams. Items with a large common part stay there too, and the guards refuse their change.
     """
     first, second = (objects_in(items[at : at + 1], limit=MAX_PARTS) for at in (0, 1))
     common = [first[key] for key in first.keys() & second.keys()]
@@ -215,13 +215,13 @@ def _of_container(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs
 
 
 def _are_positions(names: list[str], all_inputs: AllInputs) -> bool:
-    """An input may also be a `slice`. Its assignment stores the items of the value, and not the value."""
+    """Return whether all inputs are integers. With a `slice`, an assignment would store the items of its value."""
     inputs = all_inputs()
     return inputs is not None and all(isinstance(variables[names[0]], Integral) for variables in inputs)
 
 
 class _ItemRewriter(ast.NodeTransformer):
-    """`has_other_change` is true if a statement such as `del` or `for` has the item as its target."""
+    """Replaces `xs[i]` by its hidden variable. `has_other_change` is true if `del` or `for` has it as a target."""
 
     def __init__(self, uses: _Uses) -> None:
         self._uses = uses

@@ -7,22 +7,16 @@ import copy
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from rustray._base.errors import OptionError
 from rustray._base.text.hidden_names import LOCAL_PREFIX
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import magic_statements
 from rustray._loops.compiler import guesses
 
 _PART_PREFIX = "__cell_part_"
-REFUSAL_PREFIX = "%%remote --map: "
 COLLECTING_METHODS = frozenset({"append", "extend", "add", "update"})
 UNPACKING_METHODS = frozenset({"extend", "update"})
 """These store the items of their argument, and not the argument itself."""
 INDEXERS = frozenset({"loc", "iloc", "at", "iat"})
-
-
-def refusal(line: int, reason: str) -> OptionError:
-    return OptionError(f"{REFUSAL_PREFIX}line {line} {reason}")
 
 
 def jumps(nodes: Iterable[ast.AST]) -> Iterator[ast.stmt]:

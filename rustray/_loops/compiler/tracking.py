@@ -18,7 +18,7 @@ from rustray._pickling.serialization.modules import is_local
 
 
 class _Use(NamedTuple):
-    """`mlflow.sklearn.log_model` has the tracker "mlflow", and the name "log_model"."""
+    """A function of a tracker. `mlflow.sklearn.log_model` has the tracker "mlflow", and the name "log_model"."""
 
     tracker: str
     name: str
@@ -33,7 +33,7 @@ class _Use(NamedTuple):
 
 
 def starts_run(node: ast.expr) -> bool:
-    """Judge by the spelling alone, before the cell has run."""
+    """Return whether a call starts a run. Only its spelling counts, because the cell has not run yet."""
     return isinstance(node, ast.Call) and guesses.STARTS_RUN.fullmatch(ast.unparse(node.func)) is not None
 
 
@@ -70,7 +70,7 @@ class Tracking:
 
 
 def _of_tracker(variable: object, attributes: Sequence[str]) -> Iterator[_Use]:
-    """Yield at most one use. The objects of a tracker, such as a client, do not count: they name their own run."""
+    """Yield the function of a tracker that an expression names, if any. A client does not count: it names its run."""
     if type(variable) is FunctionType and not attributes:
         use = _Use(package_of(variable), variable.__name__)
     elif isinstance(variable, ModuleType) and attributes:
@@ -82,7 +82,7 @@ def _of_tracker(variable: object, attributes: Sequence[str]) -> Iterator[_Use]:
 
 
 def _uses_in(definitions: Iterable[object]) -> set[_Use]:
-    """Search the functions and classes of the user, and those that they name."""
+    """Return the trackers' functions that these definitions of the user name, also through further definitions."""
     uses: set[_Use] = set()
     waiting = list(definitions)
     seen = set()

@@ -19,12 +19,13 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
-from rustray._base.errors import OptionError, ResumeError, RustRayError
+from rustray._base.errors import LoopRefused, OptionError, ResumeError, RustRayError
+from rustray._base.text import quoted
 from rustray._base.text.hidden_names import is_hidden, with_user_names
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.kernel.reads import ReadSearch
-from rustray._cells.kernel.replays import OlderChanges, quoted
+from rustray._cells.kernel.replays import OlderChanges
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.map_owner import ServerOwner, saved_runs_of
 from rustray._cells.options import RemoteOptions
@@ -50,11 +51,6 @@ from rustray._storage.durable.runs import (
 )
 from rustray._values.digests import digest
 from rustray._values.overlaps import Parts, parts_in
-
-NOT_HASHED = (
-    "The loop has finished, and its results are in their variables. It ended before its large variables were hashed, "
-    "so --resume would compute it again. Run only the lines below it, in another cell."
-)
 
 
 class HeldRuns:
@@ -147,7 +143,10 @@ class HeldRuns:
         self._seconds += state.elapsed_s
         self._keeps_items |= kind.keeps_items or not kind.has_only_writes
         if not has_hashes:
-            self._hint = NOT_HASHED
+            self._hint = (
+                "The loop has finished, and its results are in their variables. It ended before its large variables "
+                "were hashed, so --resume would compute it again. Run only the lines below it, in another cell."
+            )
         if state.report.uses_disk:
             self._on_disk.add(state.run_id)
             self._of_running_site.add(state.run_id)
@@ -166,7 +165,7 @@ class HeldRuns:
         except BaseException as error:
             # As for a single loop, an edit after the stop of a resumed run cannot be a repair.
             is_stop = not isinstance(error, Exception)
-            is_refusal = type(error) in (OptionError, ResumeError)
+            is_refusal = type(error) in (LoopRefused, OptionError, ResumeError)
             if of_site and not (is_refusal or (is_stop and self._resume)):
                 self._in_store(functools.partial(mark_parts, self._series, CUT, of_site))
             raise

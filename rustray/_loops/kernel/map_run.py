@@ -58,8 +58,6 @@ from rustray._runtime.fingerprints.values.parts import Unread
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-NEEDS_KERNEL = "This cell needs the notebook between its loops, so it pauses while your computer sleeps."
-
 
 async def run_loop_cell(
     shell: InteractiveShell, session: Session, code: CellCode, options: RemoteOptions, *, name: str, file: str
@@ -340,7 +338,7 @@ def run_map(
     for note in elements.notes:
         state.note(note)
     if execution.identity and replay.start.is_on_server:
-        state.note(NEEDS_KERNEL)
+        state.note("This cell needs the notebook between its loops, so it pauses while your computer sleeps.")
     # A background loop labels the lines of its output instead.
     in_order = output_in_order(state, follows_replay=replay.plan.body.has_ordered_output)
     try:

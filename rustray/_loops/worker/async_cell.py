@@ -1,4 +1,4 @@
-"""Runs a `--map` cell with `await` in a worker. Its elements overlap, so each needs its own global variables."""
+"""Runs a `--map` cell with `await` in a worker. Its iterations overlap, so each needs its own global variables."""
 
 from __future__ import annotations
 
@@ -10,14 +10,9 @@ from types import CodeType
 from rustray._loops.worker.mapped_cell import MappedCell
 from rustray._pickling.serialization.shared_globals import SharedGlobals
 
-NOT_SHARED = (
-    "Iterations with `await` overlap, so a function from another cell cannot read their variable `{0}`. "
-    "Pass it as an argument."
-)
-
 
 class _ElementVariables(dict[str, object]):
-    """The globals of one element. All names but its `own` ones are read from `shared`, and written there too.
+    """The globals of one iteration. All names but its `own` ones are read from `shared`, and written there too.
 
     It begins as a copy, because the body of a class reads globals without `__getitem__`.
     """
@@ -55,7 +50,10 @@ class AsyncMappedCell(MappedCell):
             return self._result(space, is_last)
         except Exception as error:
             if type(error) is NameError and error.name in space:
-                error.args = (f"{error}. {NOT_SHARED.format(error.name)}",)
+                error.args = (
+                    f"{error}. Iterations with `await` overlap, so a function from another cell cannot read their "
+                    f"variable `{error.name}`. Pass it as an argument.",
+                )
             else:
                 self._explain(error, space)
             raise

@@ -28,7 +28,7 @@ def open_outputs(space: Mapping[str, object]) -> list[Any]:
 
 
 def position_in(handle: Any) -> int | None:
-    """Return None unless this is one of the `open_outputs`."""
+    """Return the position in a writable file that has a path, and None for any other handle."""
     with contextlib.suppress(AttributeError, OSError, ValueError):  # it is in memory, a pipe, or closed
         if handle.writable() and not isinstance(handle.name, int):
             return int(handle.tell())

@@ -33,7 +33,7 @@ class Column:
 
 
 class Stack(NamedTuple):
-    """The `positions` of some iterations in their batch, and the row with this `number` of each, as columns."""
+    """The rows with this `number` of several iterations, as columns. `positions` locates these in their batch."""
 
     positions: Sequence[int]
     entry: Entry
@@ -75,7 +75,7 @@ class Reader:
             yield Stack(positions, entry, number)
 
     def _entries(self, rows: Sequence[Any]) -> list[Entry]:
-        """The `end` of each entry is a position in the rows. Raises _MixedShapes.
+        """Return the stacked entries of these rows. Each `end` is a position in the rows. Raises _MixedShapes.
 
         If a write adds several items, their index is a key. It stands for the inner variable of a comprehension.
         """

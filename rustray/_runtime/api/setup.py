@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from rustray._base.errors import OptionError, SerializationError
 from rustray._base.system.modules import is_importing
+from rustray._base.text import quoted
 from rustray._pickling import serialization
 from rustray._pickling.serialization import setup_values, snapshot
 from rustray._pickling.serialization.global_names import code_names
@@ -141,10 +142,10 @@ def _report_removed_lines(name: str, title: str, used: frozenset[str]) -> None:
     removed = _used_names.get(name, used) - used - vars(builtins).keys()
     _used_names[name] = used
     if removed:
-        words = ", ".join(f"`{word}`" for word in sorted(removed))
         print(
-            f"rustray: {title} no longer uses {words}. Your program keeps the effects of its earlier version, but new "
-            "workers do not have them. If that matters, undo them in the step, or restart your program.",
+            f"rustray: {title} no longer uses {quoted(sorted(removed))}. Your program keeps the effects of its "
+            "earlier version, but new workers do not have them. If that matters, undo them in the step, or restart "
+            "your program.",
             file=sys.stderr,
         )
 

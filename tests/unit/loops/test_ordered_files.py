@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rustray._base.errors import OptionError
+from rustray._base.errors import LoopRefused, OptionError
 from rustray._loops.kernel.writes.file_order import OrderedFiles
 from rustray._loops.kernel.writes.ordered import Step
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
@@ -53,7 +53,9 @@ def replayed(in_worker: str, ordered: str) -> OrderedFiles:
     ],
 )
 def test_a_file_that_needs_the_plain_order(in_worker: str, ordered: str, reason: str) -> None:
-    assert reason in replayed(in_worker, ordered).conflict()
+    files = replayed(in_worker, ordered)
+    with pytest.raises(LoopRefused, match=reason):
+        files.check()
 
 
 @pytest.mark.parametrize(
@@ -69,7 +71,7 @@ def test_a_file_that_needs_the_plain_order(in_worker: str, ordered: str, reason:
     ],
 )
 def test_other_files_are_allowed(in_worker: str, ordered: str) -> None:
-    assert replayed(in_worker, ordered).conflict() == ""
+    replayed(in_worker, ordered).check()
 
 
 INNER_LOOP = """

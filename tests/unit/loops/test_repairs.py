@@ -6,15 +6,15 @@ import re
 
 import pytest
 
-from rustray._base.errors import OptionError
+from rustray._base.errors import LoopRefused
 from tests.support.loops_in_process import LocalNotebook
 from tests.support.placed_calls import WORK, assert_from_workers
 
 
 def refusal_of(cell: str, setup: str) -> str:
-    with pytest.raises(OptionError) as raised:
+    with pytest.raises(LoopRefused) as raised:
         LocalNotebook(WORK + setup).run_loop(cell)
-    return str(raised.value)
+    return raised.value.summary
 
 
 def code_in(message: str) -> list[str]:

@@ -70,7 +70,7 @@ def test_the_for_line_unpacks_rows_with_axes(head: str) -> None:
 def test_an_ordered_line_cannot_get_a_value_without_a_pickle() -> None:
     cell = "for text in 'aa':\n    found = re.match('a', text){}\n    if found[0] not in out: out.append(found[0])"
     setup = "import re\nout = []"
-    assert "Line 4 runs in the notebook, and needs a value of type Match" in refusal_of(
+    assert "line 4 runs in the notebook, and needs a value of type Match" in refusal_of(
         cell.format(""), setup=setup
     )
     assert_like_plain(cell.format("[0]"), setup=setup)

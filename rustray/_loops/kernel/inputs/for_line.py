@@ -32,10 +32,10 @@ from rustray._integrations.iterables import Wrapper
 from rustray._integrations.registry import describe_iterable, find_wrapper, integration
 from rustray._loops.compiler.effects import is_output
 from rustray._loops.compiler.scope import names_used_by
-from rustray._loops.compiler.syntax import names_in, refusal
-from rustray._loops.kernel.writes.ordered import LateRefusal
+from rustray._loops.compiler.syntax import names_in
 from rustray._loops.kernel.writes.unaliased import is_progress_bar
 from rustray._maps.driver.inputs import is_stored, length_of
+from rustray._maps.loops.rules import Rule
 from rustray._values.digests import digest
 from rustray._values.inventory import has_identity, objects_in
 from rustray._values.overlaps import Parts, can_collect
@@ -73,14 +73,15 @@ class LiveIterable:
         self._states.append(_END)
 
     def check_next(self, index: int) -> None:
-        """Call this after the writes of each iteration. Raises LateRefusal if they have changed the next input."""
+        """Call this after the writes of each iteration. Raises LoopRefused if they have changed the next input."""
         if index + 1 >= len(self._states):
             return
         value = next(self._again, _END)
         if (_END if value is _END else _state_of(value)) != self._states[index + 1]:
-            raise LateRefusal(
-                f"%%remote --map: line {self._line} reads `{self._name}`, and the writes of the loop change its later "
-                f"inputs. Collect the results in another variable, or loop over a copy of `{self._name}`."
+            raise Rule.RESULTS_CHANGE_INPUTS.error_at(
+                self._line,
+                f"reads `{self._name}`, and the writes of the loop change its later inputs.",
+                f"Collect the results in another variable, or loop over a copy of `{self._name}`.",
             )
 
 
@@ -128,7 +129,7 @@ class Evaluator:
     assigned: Collection[str]
 
     def evaluate(self, node: ast.expr, target: ast.expr) -> Source:
-        """Evaluate an expression whose items the loop assigns to `target`. Raises OptionError."""
+        """Evaluate an expression whose items the loop assigns to `target`. Raises LoopRefused."""
         match node:
             case ast.Call(
                 func=ast.Attribute(value=receiver, attr="iterrows" | "itertuples" | "items" as method)
@@ -246,10 +247,11 @@ class Evaluator:
             return self._watched(node, source, lambda: value)
         iterator = iter(value)
         if name := self._seen_by(iterator):
-            raise refusal(
+            raise Rule.RESULTS_CHANGE_INPUTS.error_at(
                 node.lineno,
                 f"reads `{name}` while it creates the inputs, but the loop changes `{name}` only after all inputs are "
-                "read. If the inputs should not see these changes, put list(...) around them.",
+                "read.",
+                "If the inputs should not see these changes, put list(...) around them.",
             )
         generators = [part for part in _reached_by(iterator) if isinstance(part, GeneratorType)]
         return replace(source, iterable=iterator, looks_back=any(map(_looks_back, generators)))

@@ -17,10 +17,10 @@ from rustray._loops.compiler.effects import Effects, is_output
 from rustray._loops.compiler.induction import InductionVariable
 from rustray._loops.compiler.plan import InputRules, LoopPlan
 from rustray._loops.compiler.scope import UNKNOWN
-from rustray._loops.compiler.syntax import refusal
 from rustray._loops.kernel.inputs.for_line import Evaluator, LiveIterable, variables_of
 from rustray._loops.read_only import ReadOnlyVariables
 from rustray._maps.driver.inputs import Inputs
+from rustray._maps.loops.rules import Rule
 from rustray._values.encoding import constant_size
 from rustray._values.inventory import objects_in
 from rustray._values.overlaps import Parts, is_array, parts_in
@@ -206,10 +206,10 @@ class LoopInputs:
                 due *= 2
                 changed += variables.changes()
             if changed:
-                raise refusal(
+                raise Rule.STATEFUL_ITERATOR.error_at(
                     self.loop.lineno,
-                    f"changes `{changed[0]}` for each input, but the workers get it only once. Loop over indexes, load "
-                    f"the input in the first line of the body, and add --private {changed[0]}",
+                    f"changes `{changed[0]}` for each input, but the workers get it only once.",
+                    f"Loop over indexes, load the input in the first line of the body, and add --private {changed[0]}",
                 )
             self._progress.last = value
             self.head.clear()  # the first input must not stay in memory
@@ -228,7 +228,7 @@ def read_inputs(
     effects: Effects,
     inductions: list[InductionVariable],
 ) -> LoopInputs:
-    """Evaluate a `for` line. `clause` has the `inductions`, and then its variables. Raises OptionError."""
+    """Evaluate a `for` line. `clause` has the `inductions`, and then its variables. Raises LoopRefused."""
     scope = effects.scope
     written = {name: parts for name, parts in effects.changed.items() if not is_output(scope.outside[name])}
     evaluator = Evaluator(scope.space, file, written, scope.assigned - scope.imported)
@@ -310,9 +310,9 @@ def _counted(iterator: Iterator[object], length: int | None) -> tuple[Iterator[o
 def _check_head(head: list[object], written: Mapping[str, Parts], line: int) -> None:
     for name, parts in written.items():
         if parts.are_in([head]):
-            raise refusal(
+            raise Rule.RESULTS_CHANGE_INPUTS.error_at(
                 line,
-                f"gives the body parts of `{name}`, but the writes into `{name}` happen only in the notebook. "
+                f"gives the body parts of `{name}`, but the writes into `{name}` happen only in the notebook.",
                 f"Collect the results in another variable, or loop over a copy, such as copy.deepcopy({name}).",
             )
 

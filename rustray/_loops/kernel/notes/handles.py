@@ -6,15 +6,9 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from rustray._base.errors import OptionError, SerializationError, TaskError
+from rustray._base.errors import SerializationError, TaskError
 from rustray._integrations import class_name
-
-FOR_VARIABLE = (
-    "Open or create this object inside the loop. To do that only once in each worker, put %%remote --setup above "
-    "the cell that creates it."
-)
-FOR_INPUT = "Loop over paths, names or indexes, and open or create this object inside the loop."
-FOR_SCANDIR = "Loop over Path(folder).iterdir() instead of os.scandir(folder)."
+from rustray._maps.loops.rules import Rule
 
 
 @contextlib.contextmanager
@@ -25,9 +19,14 @@ def advising_on_handles() -> Iterator[None]:
     except SerializationError as error:
         if isinstance(error, TaskError) or error._unsendable is None:
             raise
-        advice = FOR_VARIABLE
+        advice = (
+            "Open or create this object inside the loop. To do that only once in each worker, put %%remote --setup "
+            "above the cell that creates it."
+        )
         if error._unsendable.kind == class_name(os.DirEntry):
-            advice = FOR_SCANDIR
+            advice = "Loop over Path(folder).iterdir() instead of os.scandir(folder)."
         elif error._is_input:
-            advice = FOR_INPUT
-        raise OptionError(f"%%remote --map cannot send {error._unsendable.problem} {advice}") from None
+            advice = "Loop over paths, names or indexes, and open or create this object inside the loop."
+        raise Rule.UNSENDABLE_OBJECT.error(
+            f"the loop cannot send {error._unsendable.problem}", advice
+        ) from None

@@ -17,8 +17,6 @@ LONG_ITERATION_S = 5.0
 IDLE_S = 10.0
 GAIN = 1.5
 """A new first line is advised only if the measurements predict this many times the speed."""
-DIVIDE_WORK = "If you can, divide the work into more inputs."
-RESERVE_MORE = "If its libraries use threads, give each iteration more CPUs with --num-cpus."
 
 
 class IdleCpus:
@@ -86,10 +84,10 @@ class IdleCpus:
             return
         sentences = [
             f"The loop has {counted(total, 'input')} for {cpus:g} CPUs, and leaves at least half of them unused.",
-            DIVIDE_WORK,
+            "If you can, divide the work into more inputs.",
         ]
         if not self._has_share:
-            sentences.append(RESERVE_MORE)
+            sentences.append("If its libraries use threads, give each iteration more CPUs with --num-cpus.")
         state.note(Advice(" ".join(sentences)))
 
     def _cpus_of_iteration(self) -> float:

@@ -19,7 +19,7 @@ from rustray._base.text import short_duration
 from rustray._cells.code.assigned_names import top_level
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.compiler.names import BetterName
-from rustray._loops.compiler.no_loop import library_loop_advice
+from rustray._loops.compiler.no_loop import library_loop
 from rustray._loops.compiler.sites import CellSites
 from rustray._runtime.console import cells
 
@@ -125,8 +125,8 @@ def other_lines(
             ):
                 if better := name_for([node]):
                     return f"The slowest part begins in line {node.lineno}. {better.advice}"
-                if of_library := library_loop_advice([node], space):
-                    return f"The slow {of_library}"
+                if of_library := library_loop([node], space):
+                    return f"The slow {of_library.summary}"
                 return f"The slowest part begins in line {node.lineno}."
         return ""
 

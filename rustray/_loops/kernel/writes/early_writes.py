@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from rustray._base.text import quoted
 from rustray._base.text.hidden_names import is_hidden
-from rustray._cells.kernel.replays import quoted
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs.loop_inputs import LoopInputs

@@ -15,23 +15,11 @@ from collections.abc import Callable, Iterator, Mapping
 
 from rustray._loops.kernel.writes.ordered import Step
 from rustray._loops.worker.file_order import LaterUses, OpenFiles, open_outputs, position_in
+from rustray._maps.loops.rules import Rule
 from rustray._runtime.fingerprints.files.element_files import is_of_user
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
 from rustray._runtime.fingerprints.files.stamps import FOLDER, WRITES, Paths, Stamps, Use
 
-WRITTEN_TOO_LATE = (
-    "an ordered line has written the file {}, but a later iteration had already used it in its worker. So the results "
-    "may be wrong. Give each iteration its own file. If each iteration needs the one before it, remove --map."
-)
-READ_TOO_LATE = (
-    "an ordered line has read the file {}, but other iterations had already written it in their workers. So the "
-    "results may be wrong. Give each iteration its own file, or keep the content in a variable."
-)
-USED_TOO_LATE = (
-    "an ordered line has used the file {}, but the rest of its iteration had already used it in the worker. So the "
-    "results may be wrong. Give each pass of an inner loop its own file, or keep the content in a variable."
-)
-ON_THIS_COMPUTER = "An ordered line has written the file {} on this computer, and not on the server."
 _READS = frozenset({Use.READ, Use.PASSED, Use.UPDATED})
 
 
@@ -99,21 +87,29 @@ class OrderedFiles:
                 self._read.setdefault(path, step.iteration)
                 self._lines_before_read.setdefault((step.iteration, path), step.lines)
 
-    def conflict(self) -> str:
-        """Return why the loop must be refused, or ""."""
+    def check(self) -> None:
+        """Raise LoopRefused if the ordered lines and the workers needed their plain order in a file."""
         writers: dict[str, set[int]] = defaultdict(set)
         for index, stamps in self._of_workers.items():
             for use, path in _files_in(stamps):
                 if path in self._written and index > self._written[path]:
-                    return WRITTEN_TOO_LATE.format(path)
+                    raise Rule.SHARED_FILE.error(
+                        f"an ordered line has written the file {path}, but a later iteration had already used it in "
+                        "its worker. So the results may be wrong.",
+                        "Give each iteration its own file. If each iteration needs the one before it, remove --map.",
+                    )
                 if path in self._read and use in WRITES:
                     writers[path].add(index)
         for path, indices in writers.items():
             if len(indices) > 1 or max(indices) > self._read[path]:
-                return READ_TOO_LATE.format(path)
-        return self._conflict_within_iteration()
+                raise Rule.SHARED_FILE.error(
+                    f"an ordered line has read the file {path}, but other iterations had already written it in their "
+                    "workers. So the results may be wrong.",
+                    "Give each iteration its own file, or keep the content in a variable.",
+                )
+        self._check_within_iterations()
 
-    def _conflict_within_iteration(self) -> str:
+    def _check_within_iterations(self) -> None:
         for index, uses in self._later_uses.items():
             for (use, path), lines in uses.items():
                 # Only the stamps show whether a program has written a file that it was given.
@@ -122,11 +118,16 @@ class OrderedFiles:
                 follows_write = lines > self._lines_before_write.get((index, path), math.inf)
                 follows_read = lines > self._lines_before_read.get((index, path), math.inf)
                 if follows_write or (is_write and follows_read):
-                    return USED_TOO_LATE.format(path)
-        return ""
+                    raise Rule.SHARED_FILE.error(
+                        f"an ordered line has used the file {path}, but the rest of its iteration had already used it "
+                        "in the worker. So the results may be wrong.",
+                        "Give each pass of an inner loop its own file, or keep the content in a variable.",
+                    )
 
     def note_for_ssh(self) -> str:
-        return ON_THIS_COMPUTER.format(min(self._written)) if self._written else ""
+        if not self._written:
+            return ""
+        return f"An ordered line has written the file {min(self._written)} on this computer, and not on the server."
 
 
 def _files_in(stamps: Stamps) -> Iterator[tuple[Use, str]]:

@@ -11,8 +11,8 @@ import contextlib
 from collections.abc import Collection, Iterable
 from typing import Any
 
+from rustray._base.text import quoted
 from rustray._cells.kernel.arrival import load_bundle
-from rustray._cells.kernel.replays import quoted
 from rustray._cells.kernel.waiting import LoopVariables, waiting_table
 from rustray._cells.variables.records import Reason, WaitingSummary
 from rustray._loops.compiler.plan import LoopPlan
@@ -22,13 +22,6 @@ from rustray._loops.kernel.writes.replay import Replay
 from rustray._loops.kernel.writes.second_run import file_of, is_result
 from rustray._loops.worker.lastprivate import LastPrivate
 from rustray._runtime.fingerprints.values.comparison import listed
-
-NOT_RETURNED = (
-    "The last iteration has not assigned it, could not send it, or was loaded from saved values. To get its last "
-    "value, read it below the loop, in the same cell"
-)
-HAS_FAILED = "That loop has failed or was stopped"
-IS_REFUSED = "That loop was refused, so its results may be wrong"
 
 
 def _unwritten(plan: LoopPlan, kept: Collection[str]) -> set[str]:
@@ -58,13 +51,21 @@ def leave_variables(
     }
     space.update(last_input)
     waiting_table(space).forget(last_input)
-    _remove(space, name, unwritten - last_input.keys(), NOT_RETURNED)
+    _remove(
+        space,
+        name,
+        unwritten - last_input.keys(),
+        "The last iteration has not assigned it, could not send it, or was loaded from saved values. To get its last "
+        "value, read it below the loop, in the same cell",
+    )
 
 
 def remove_after_failure(space: dict[str, Any], name: str, plan: LoopPlan, *, kept: Collection[str]) -> None:
     """Remove the variables of the iterations. The user would take their older values for those of the failure."""
     own = {variable for variable in plan.own if not variable.startswith("__cell")}
-    _remove(space, name, own.difference(kept, plan.results, plan.growing), HAS_FAILED)
+    _remove(
+        space, name, own.difference(kept, plan.results, plan.growing), "That loop has failed or was stopped"
+    )
 
 
 def remove_after_refusal(space: dict[str, Any], name: str, replay: Replay) -> str:
@@ -83,7 +84,7 @@ def remove_after_refusal(space: dict[str, Any], name: str, replay: Replay) -> st
     )
     for variable in removed:
         del space[variable]  # otherwise `%rustray get --old` would offer this value
-    _remove(space, name, removed, IS_REFUSED)
+    _remove(space, name, removed, "That loop was refused, so its results may be wrong")
     sentences = []
     if removed:
         sentences.append(

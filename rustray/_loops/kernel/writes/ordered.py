@@ -9,19 +9,15 @@ from collections.abc import Callable, Collection, Mapping
 from types import CodeType
 from typing import Any, NamedTuple
 
-from rustray._base.errors import OptionError
 from rustray._integrations import sklearn
+from rustray._loops.advice import earlier_iteration
 from rustray._loops.scratch import set_entries
 from rustray._loops.worker.file_order import LaterUses
-from rustray._loops.worker.guards import EARLIER_ITERATION
+from rustray._maps.loops.rules import Rule
 from rustray._values.watch import WatchedObject
 
 _ONCE = "__cell_once__"
 _HANDLED = "__cell_handled__"
-
-
-class LateRefusal(OptionError):
-    """The replay has shown that the loop differs from plain Python."""
 
 
 class Step(NamedTuple):
@@ -113,7 +109,7 @@ class OrderedLines:
     def _check_handled(self) -> None:
         error = sys.exception()
         if type(error) is NameError and error.name in self._own:
-            raise LateRefusal(f"%%remote --map: {EARLIER_ITERATION.format(error.name)}")
+            raise earlier_iteration(error.name)
 
     @staticmethod
     def put_fit(model: object, kept: Collection[str], fits: list[dict[str, object]] | None) -> None:
@@ -123,8 +119,8 @@ class OrderedLines:
 
     def input(self, name: str) -> object:
         if self._inputs is None:
-            raise LateRefusal(
-                f"The loop writes into its input `{name}`, which only an earlier kernel had. Run it again."
+            raise Rule.OPTION_CONFLICT.error(
+                f"The loop writes into its input `{name}`, which only an earlier kernel had.", "Run it again."
             )
         return self._inputs(self.index)[name]
 
@@ -136,8 +132,8 @@ class OrderedLines:
             self._detached.append(WatchedObject(detached, with_generators=True))
 
     def begin(self, *_aliases: object) -> None:
-        raise LateRefusal(
-            "Version 0.10 has saved this iteration with copies of your objects. Run it without --resume."
+        raise Rule.OPTION_CONFLICT.error(
+            "Version 0.10 has saved this iteration with copies of your objects.", "Run it without --resume."
         )
 
     def end_iteration(self) -> None:
@@ -153,7 +149,8 @@ class OrderedLines:
 
 def _check(state: WatchedObject) -> None:
     if state.has_changed():
-        raise LateRefusal(
-            "%%remote --map: the notebook has changed an object that the iterations also use under another name, as in "
-            "d[k] = y and then d[k] *= 2. So the results may be wrong. Store a copy, as in d[k] = y.copy()."
+        raise Rule.ALIASED_VALUE.error(
+            "the notebook has changed an object that the iterations also use under another name, as in d[k] = y and "
+            "then d[k] *= 2. So the results may be wrong.",
+            "Store a copy, as in d[k] = y.copy().",
         )

@@ -16,15 +16,14 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from rustray._base.errors import OptionError
-from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.cell_input import LoopCode
 from rustray._integrations.random_numbers import is_generator
 from rustray._loops.advice import cannot_put_back, for_changed_inputs
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
-from rustray._loops.kernel.writes.ordered import LateRefusal
 from rustray._loops.scratch import Scratch, read_without_scratch, without_scratch
 from rustray._maps.driver.inputs import Inputs
+from rustray._maps.loops.rules import Rule
 from rustray._maps.state import MISSING, MapState
 from rustray._values.caches import are_certain
 from rustray._values.changes import CannotPutBack, Change, ContentsChange, DataChange
@@ -35,28 +34,7 @@ from rustray._values.overlaps import Overlaps, Sharing, is_array
 from rustray._values.watch import WatchedObject
 
 _TWINS = "__members_of_sets__"
-SHARED = (
-    "%%remote --map: the iteration for {0} changes an object of type {1} that is also a part of {2}. The workers had "
-    "separate copies of it, so the inputs stay as they were. Give each input its own object. {3}"
-)
-LOOKS_BACK = (
-    "%%remote --map: the iterations change their inputs, and the generator of the `for` line reads an input again "
-    "after its `yield`. It runs ahead, and would not see the change. Move these lines of the generator into the loop."
-)
-REPEATED = (
-    "%%remote --map: the `for` line gives an object again that an earlier iteration has changed. The workers had "
-    "separate copies of it, so the inputs stay as they were. Give each input its own object. {0}"
-)
 FOR_GENERATORS = "For NumPy's generators, use rng.spawn(n). Copies would all give the same numbers."
-OWN_VIEW = (
-    "%%remote --map: the input {0} has two arrays that share their memory, and its iteration changes one of them. The "
-    "worker had two separate arrays, so the inputs stay as they were. Do not store the view. Take the slice where you "
-    "use it, for example in a property."
-)
-CHANGED_MEANWHILE = (
-    "The loop {0} cannot write its results, because the notebook has changed an input that the loop changes too. Run "
-    "its cell again."
-)
 
 
 def name_twins(variables: dict[str, Any], loop: LoopCode, first_inputs: Sequence[object]) -> None:
@@ -169,14 +147,18 @@ class Originals:
         first_changes = next(iter(self.changes.values()), ())
         is_lazy = isinstance(self._inputs.values, Iterator)
         if is_lazy and any(id(change.target) in inventory.objects for change in first_changes):
-            raise LateRefusal(with_user_names(REPEATED.format(for_changed_inputs(inventory.roots))))
+            raise Rule.SHARED_INPUT.error(
+                "the `for` line gives an object again that an earlier iteration has changed. The workers had "
+                "separate copies of it, so the inputs stay as they were.",
+                f"Give each input its own object. {for_changed_inputs(inventory.roots)}",
+            )
         if inventory.objects:
             self._kept[index] = inventory
             if self._states is not None:
                 self._states[index] = WatchedObject(inventory.roots, with_generators=True)
 
     def follow(self, state: MapState) -> None:
-        """Take the differences of the rows that have arrived. Raises LateRefusal for the change of a shared part."""
+        """Take the differences of the rows that have arrived. Raises LoopRefused for the change of a shared part."""
         # The kernel itself still refers to an iterator's latest input. So that input would never count as unseen.
         latest = len(state.values) - 1 if isinstance(self._inputs.values, Iterator) else None
         if state.has_stored:
@@ -248,7 +230,11 @@ class Originals:
         is_lazy = isinstance(self._inputs.values, Iterator)
         of_input = self._of_input(index)
         if row.has_changes and self._inputs.looks_back:
-            raise LateRefusal(LOOKS_BACK)
+            raise Rule.STATEFUL_ITERATOR.error(
+                "the iterations change their inputs, and the generator of the `for` line reads an input again after "
+                "its `yield`. It runs ahead, and would not see the change.",
+                "Move these lines of the generator into the loop.",
+            )
         # Nobody else can see the change of a chunk that a reader has just created. So it need not wait.
         may_be_unseen = row.has_difference and is_lazy and self._states is None
         visible = _visible_elsewhere(of_input) if may_be_unseen else None
@@ -286,7 +272,10 @@ class Originals:
         """
         outdated = {index for index, before in (self._states or {}).items() if before.has_changed()}
         if not outdated.isdisjoint(self.changes):
-            raise OptionError(CHANGED_MEANWHILE.format(state.layout.name))
+            raise OptionError(
+                f"The loop {state.layout.name} cannot write its results, because the notebook has changed an input "
+                "that the loop changes too. Run its cell again."
+            )
         if self.changes:
             sharing = self._sharing
             if sharing is None or len(self._kept) > self._shared_inputs:
@@ -330,8 +319,7 @@ class Originals:
             for change in changes:
                 undo.append(change.apply())
         except CannotPutBack as error:
-            advice = cannot_put_back(self._inputs.rules.watched, error.args[0])
-            raise LateRefusal(f"%%remote --map: {with_user_names(advice)}") from None
+            raise cannot_put_back(self._inputs.rules.watched, error.args[0]) from None
 
     def _find_sharing(self) -> Sharing:
         values = self._inputs.values
@@ -352,11 +340,20 @@ class Originals:
                 if not other and type(change) is DataChange and sharing.has_view_of(part):
                     # The usual advice is a copy of the input. But each copy would also separate its own view.
                     if Overlaps(objects_in(self._of_input(index).roots.values()).values()).has_view_of(part):
-                        raise LateRefusal(OWN_VIEW.format(state.name_of(index)))
+                        raise Rule.SHARED_INPUT.error(
+                            f"the input {state.name_of(index)} has two arrays that share their memory, and its "
+                            "iteration changes one of them. The worker had two separate arrays, so the inputs stay "
+                            "as they were.",
+                            "Do not store the view. Take the slice where you use it, for example in a property.",
+                        )
                     other = "another array, as a view is"
                 if other:
                     roots = self._of_input(index).roots
                     holders = [name for name, value in roots.items() if id(part) in objects_in([value])]
                     advice = FOR_GENERATORS if is_generator(part) else for_changed_inputs(holders or roots)
-                    text = SHARED.format(state.name_of(index), type(part).__name__, other, advice)
-                    raise LateRefusal(with_user_names(text))
+                    raise Rule.SHARED_INPUT.error(
+                        f"the iteration for {state.name_of(index)} changes an object of type {type(part).__name__} "
+                        f"that is also a part of {other}. The workers had separate copies of it, so the inputs stay "
+                        "as they were.",
+                        f"Give each input its own object. {advice}",
+                    )

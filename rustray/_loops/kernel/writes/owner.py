@@ -6,19 +6,19 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 import itertools
 import time
 from collections.abc import Iterator
 from typing import Any
 
-from rustray._base.errors import OptionError, RustRayError
+from rustray._base.errors import LoopRefused, OptionError, RustRayError
 from rustray._base.system.signals import delaying_interrupts
-from rustray._base.text import counted
-from rustray._cells.kernel.replays import is_complete, quoted
+from rustray._base.text import counted, quoted
+from rustray._cells.kernel.replays import is_complete
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.map_owner import saved_runs_of
-from rustray._loops.kernel.writes.ordered import LateRefusal
 from rustray._loops.kernel.writes.phases import Event, Phase
 from rustray._loops.kernel.writes.replay import EarlierRun, Replay, RunWrites, rows_of
 from rustray._loops.kernel.writes.second_run import is_result, unwritten_with_files
@@ -31,19 +31,23 @@ from rustray._storage.durable.runs import save_written
 
 PORTION_S = 0.2
 """After writing for this long, the kernel sends inputs, updates the card, and obeys the stop button."""
-WAITING = "Over 1 GiB of results wait for the end of the loop. To write them as they arrive, {}."
-UNWRITTEN = (
-    "For {}, the files are written, but not the results. If the next run skips the inputs whose files exist, these "
-    "results are lost. Loop over all inputs, with --resume."
-)
+WAITING = "Over 1 GiB of results wait for the end of the loop. To write them as they arrive, {change}."
 
 
 def raise_refusal(state: MapState) -> None:
-    """Raise OptionError if a worker has found that a loop cannot run in parallel."""
-    if state.report.status is Status.REFUSED:
-        reasons = [note for note in state.report.notes if isinstance(note, Refusal)] or state.report.notes
-        unchanged = "" if state.loop.written else "\nNothing is written to the notebook."
-        raise OptionError(f"%%remote --map: {' '.join(reasons[:1])}{unchanged}")
+    """Raise LoopRefused if a worker or the job has found that a loop cannot run in parallel."""
+    if state.report.status is not Status.REFUSED:
+        return
+    for note in state.report.notes:
+        if isinstance(note, Refusal):
+            refusal = copy.deepcopy(note.error)  # the run must not keep a traceback, or the later details
+            if not state.loop.written:
+                refusal.details.append("Nothing is written to the notebook.")
+            raise refusal
+    # Only `%rustray get` comes here, with a saved run. That has the text of its refusal, but not the rule.
+    raise OptionError(
+        f"%rustray get: this loop was refused, so nothing is written. {' '.join(state.report.notes[:1])}"
+    )
 
 
 class Writes:
@@ -69,7 +73,7 @@ class Writes:
         state.loop.use_originals(replay.originals)
         state.loop.can_write_later = not replay.start.needs_block
         if replay.status.phase is Phase.WAITING:
-            state.loop.memory_advice = WAITING.format(replay.status.needed_change)
+            state.loop.memory_advice = WAITING.format(change=replay.status.needed_change)
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
@@ -89,7 +93,7 @@ class Writes:
             raise
         if originals.must_wait and status.phase is Phase.EARLY:
             status.wait("let the body change a copy of its input")
-            state.loop.memory_advice = WAITING.format(status.needed_change)
+            state.loop.memory_advice = WAITING.format(change=status.needed_change)
             state.set_written(state.loop.written, is_writing=False)
         if status.phase is not Phase.EARLY:
             return False
@@ -139,7 +143,7 @@ class Writes:
     # -- afterwards ------------------------------------------------------------------------------------
 
     def end_cell(self, error: BaseException | None) -> None:
-        """Leave the missing writes for `%rustray get`, and record what resume must know. Raises LateRefusal."""
+        """Leave the missing writes for `%rustray get`, and record what resume must know. Raises LoopRefused."""
         state = self._state
         try:
             if error is not None:
@@ -167,8 +171,12 @@ class Writes:
         has_results = any(is_result(space.get(variable)) for variable in loop_of(state).collected)
         if has_results and not (is_refused or replay.is_in_background):
             replay.unwritten = unwritten_with_files(state)
+        if not replay.unwritten:
+            return ""
         return (
-            UNWRITTEN.format(counted(len(replay.unwritten), "finished iteration")) if replay.unwritten else ""
+            f"For {counted(len(replay.unwritten), 'finished iteration')}, the files are written, but not the results. "
+            "If the next run skips the inputs whose files exist, these results are lost. Loop over all inputs, with "
+            "--resume."
         )
 
     @staticmethod
@@ -205,10 +213,10 @@ class Writes:
             damaged = replay.footprint.damaged
             if damaged:
                 self._note_partly_written()
-            if isinstance(error, LateRefusal):
+            if isinstance(error, LoopRefused):
                 # The cell of a plain loop removes these variables instead.
                 if damaged and state.has_ended:
-                    error.args = (f"{error} Do not use the present values of {quoted(damaged)}.",)
+                    error.details.append(f"Do not use the present values of {quoted(damaged)}.")
                 self._replays.close(state, name, str(error))
             raise
         replay.unwritten = []

@@ -19,6 +19,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+from rustray._base.errors import LoopRefused
 from rustray._integrations import package_of
 from rustray._integrations.array_copies import has_objects, is_table, may_yield_views
 from rustray._loops.compiler.codegen import load
@@ -29,7 +30,6 @@ from rustray._loops.compiler.syntax import (
     called_name,
     write_of,
 )
-from rustray._loops.kernel.writes.ordered import LateRefusal
 from rustray._loops.worker.snapshots import (
     CONTAINERS,
     ChangedLater,
@@ -37,13 +37,9 @@ from rustray._loops.worker.snapshots import (
     has_only_scalars,
     is_array_like,
 )
+from rustray._maps.loops.rules import Rule
 from rustray._values.overlaps import is_array, is_immutable, parts_in
 
-UNKNOWN_RECEIVER = (
-    "%%remote --map: line {line} writes a value of type {value} into one of type {receiver}, and the iteration changes "
-    "the written value afterwards. RustRay cannot know whether the result should have this change. "
-    "In that line, store a copy, such as copy.deepcopy(value)."
-)
 _OPERATORS = "add", "sub", "mul", "matmul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor"
 _WRITING_METHODS = COLLECTING_METHODS.union(
     ["__setitem__"], (f"__{name}__" for name in _OPERATORS), (f"__i{name}__" for name in _OPERATORS)
@@ -53,7 +49,7 @@ _WRITING_METHODS = COLLECTING_METHODS.union(
 class Receiver:
     """The object that a write in this `line` changes, perhaps through an `indexer` such as "loc".
 
-    The methods return the state of a value that the write needs. They raise LateRefusal if it is not known.
+    The methods return the state of a value that the write needs. They raise LoopRefused if it is not known.
     """
 
     def __init__(self, target: Any, line: int, indexer: str = "") -> None:
@@ -173,11 +169,13 @@ class Receiver:
             cells = list((selection.to_numpy() if is_table(selection) else selection).flat)
         return [cell for cell in cells if cell is written or parts_in([cell])]
 
-    def _refusal(self, value: ChangedLater) -> LateRefusal:
-        return LateRefusal(
-            UNKNOWN_RECEIVER.format(
-                line=self._line, value=type(value.now).__name__, receiver=type(self._target).__name__
-            )
+    def _refusal(self, value: ChangedLater) -> LoopRefused:
+        return Rule.ALIASED_VALUE.error_at(
+            self._line,
+            f"writes a value of type {type(value.now).__name__} into one of type {type(self._target).__name__}, and "
+            "the iteration changes the written value afterwards. RustRay cannot know whether the result should have "
+            "this change.",
+            "In that line, store a copy, such as copy.deepcopy(value).",
         )
 
 

@@ -14,16 +14,16 @@ from dataclasses import dataclass, field
 from types import FunctionType
 from typing import Any, NamedTuple
 
-from rustray._base.errors import OptionError
-from rustray._base.text import counted
-from rustray._cells.kernel.replays import PendingWrites, quoted
+from rustray._base.errors import LoopRefused, OptionError
+from rustray._base.text import counted, quoted
+from rustray._cells.kernel.replays import PendingWrites
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.notes import note_lost_gradient
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
 from rustray._loops.kernel.notes.slow_lines import LineTimes, ordered_lines, watching
 from rustray._loops.kernel.writes.file_order import OrderedFiles
-from rustray._loops.kernel.writes.ordered import LateRefusal, OrderedLines
+from rustray._loops.kernel.writes.ordered import OrderedLines
 from rustray._loops.kernel.writes.originals import Originals
 from rustray._loops.kernel.writes.phases import Event, Obstacle, Phase, WriteState
 from rustray._loops.kernel.writes.receivers import RECEIVER_NAMES, with_receiver
@@ -32,6 +32,7 @@ from rustray._loops.kernel.writes.unaliased import is_memory_map
 from rustray._loops.read_only import ReadOnlyColumns, ReadOnlyVariables
 from rustray._loops.worker.write_log import KERNEL_NAME
 from rustray._maps.loops.kind import loop_of
+from rustray._maps.loops.rules import Rule
 from rustray._maps.saved.records import PlannedWrites
 from rustray._maps.state import MISSING, MapState
 from rustray._storage.durable.runs import Written
@@ -41,10 +42,6 @@ from rustray._values.random_states import read_states
 from rustray._values.watch import WatchedObject
 
 RESUME = "Run its cell again with --resume, which uses the saved iterations."
-REPAIR = (
-    "If your repair changes what this line gets from the workers, run the cell without --resume. Otherwise --resume "
-    "may reuse the saved iterations."
-)
 IN_TRY = (
     "The `try` around this line runs in a worker, so it cannot catch this error. Compute the value into a variable, "
     "as in y = f(x). Below that, give the line that stores y a `try` of its own."
@@ -208,7 +205,7 @@ class RunWrites(PendingWrites, ABC):
         self, error: BaseException, rows: LoggedRows, *, lines_in_try: Collection[int], can_repeat: bool
     ) -> None:
         """Add a note to the error of a write. With `can_repeat`, `%rustray get` could write the rows again."""
-        if isinstance(error, LateRefusal):
+        if isinstance(error, LoopRefused):
             return
         sentences = [f"The notebook has written {counted(self.footprint.iterations, 'iteration')}."]
         frames = traceback.walk_tb(error.__traceback__)
@@ -218,7 +215,10 @@ class RunWrites(PendingWrites, ABC):
         elif line in lines_in_try:
             sentences += [IN_TRY, "Then run the cell without --resume."]
         else:
-            sentences.append(REPAIR)
+            sentences.append(
+                "If your repair changes what this line gets from the workers, run the cell without --resume. "
+                "Otherwise --resume may reuse the saved iterations."
+            )
         if self.footprint.damaged and can_repeat and self.status.phase is Phase.DAMAGED:
             sentences.append(f"To write the same values again: {_create_again(self.footprint.damaged, rows)}")
         error.add_note(" ".join(sentences))
@@ -227,7 +227,7 @@ class RunWrites(PendingWrites, ABC):
     def _comparing_files(
         self, space: dict[str, Any], attempt: _Attempt, *, observes: bool, is_last: bool
     ) -> Iterator[None]:
-        """Raise LateRefusal if the ordered lines and the workers needed their plain order in a file.
+        """Raise LoopRefused if the ordered lines and the workers needed their plain order in a file.
 
         With `observes`, the files that the lines open count too. That needs an audit hook, which Python cannot remove.
         So only a loop that needs it asks for it.
@@ -245,8 +245,8 @@ class RunWrites(PendingWrites, ABC):
         finally:
             self.footprint.paths = files.written
             self.footprint.appended = files.appended
-            if is_last and (conflict := files.conflict()):
-                raise LateRefusal(f"%%remote --map: {conflict}")
+            if is_last:
+                files.check()
 
 
 class EarlierRun(RunWrites):
@@ -339,7 +339,7 @@ class Replay(RunWrites):
     def postpone(self, rows: LoggedRows, space: dict[str, Any]) -> None:
         """Prepare for the end of the cell without the other writes. Other cells may run before `%rustray get`.
 
-        `rows` has no records. Raises LateRefusal, because the early writes stay in the notebook.
+        `rows` has no records. Raises LoopRefused, because the early writes stay in the notebook.
         """
         self.originals.outlast_cell(rows.state)
         self.status.on(Event.CELL_ENDED)
@@ -468,13 +468,13 @@ class Replay(RunWrites):
         generators = read_states()
         yield
         if not generators.items() <= read_states().items():
-            raise LateRefusal(
-                "%%remote --map: an ordered line has drawn random numbers in the notebook, but the seed is set in "
-                "the workers. Draw the numbers into a variable, in a line above it."
+            raise Rule.PROCESS_STATE.error(
+                "an ordered line has drawn random numbers in the notebook, but the seed is set in the workers.",
+                "Draw the numbers into a variable, in a line above it.",
             )
 
     def _comparison(self, state: MapState, data: list[str], space: dict[str, Any]) -> Callable[[], None]:
-        """Return a function that raises LateRefusal if the writes have changed what the workers have read.
+        """Return a function that raises LoopRefused if the writes have changed what the workers have read.
 
         The planner sees only the usual ways in which two variables share data. This comparison sees all of them.
         """
@@ -497,9 +497,10 @@ class Replay(RunWrites):
             changed = read.change() or columns.change()
             if changed or inputs.has_changed():
                 what = f"`{changed}`" if changed else "its inputs"
-                raise LateRefusal(
-                    f"%%remote --map: the writes of the loop have also changed {what}, which the iterations have read "
-                    "before. So the results may be wrong. Let the loop read a copy, or collect in a new variable."
+                raise Rule.ALIASED_VALUE.error(
+                    f"the writes of the loop have also changed {what}, which the iterations have read before. So the "
+                    "results may be wrong.",
+                    "Let the loop read a copy, or collect in a new variable.",
                 )
 
         return compare
