@@ -264,3 +264,17 @@ def test_pytorch_may_be_imported_during_an_iteration() -> None:
             )
         assert runs[0].values == runs[1].values != runs[2].values
         assert NOTE in runs[0].card and "4 from the cache" in runs[2].card
+
+
+def test_an_ordered_line_cannot_make_the_first_draw_of_a_kernel_after_a_seed() -> None:
+    cell = """%%remote --map
+best = 0
+for x in range(4):
+    np.random.seed(x)
+    y = np.cos(x)
+    if y > best:
+        best = y + np.random.rand()
+"""
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(f"{OPEN}\nimport numpy as np")
+        assert "drawn random numbers in the notebook" in notebook.run(cell).text["stderr"]

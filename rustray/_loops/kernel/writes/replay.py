@@ -15,6 +15,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from rustray._base.errors import LoopRefused, OptionError
+from rustray._base.system.modules import imported
 from rustray._base.text import counted, quoted
 from rustray._cells.kernel.replays import PendingWrites
 from rustray._loops.compiler import guesses
@@ -465,6 +466,8 @@ class Replay(RunWrites):
         if not (self.plan.ordered_lines and (rules.sets_seed or rules.has_seed_option)):
             yield
             return
+        # NumPy imports this module at its first use. A generator that appears during the lines could not be compared.
+        getattr(imported("numpy"), "random", None)
         generators = read_states()
         yield
         if not generators.items() <= read_states().items():
