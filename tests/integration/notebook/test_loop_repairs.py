@@ -75,7 +75,7 @@ def test_slow_lines_are_named_while_they_run(
     run_fresh(notebook, "for x in [1]: solve(x)")
     gate = notebook.make_gate(tmp_path / "gate")
     notebook.run("def wait(): gate.wait()")
-    with patched(notebook, "slow_lines.SLOW_S", 0.1):
+    with patched(notebook, "notes.slow_lines.SLOW_S", 0.1):
         running = notebook.start(f"%%remote --map\n{cell}")
         notebook.read_text(note)
         gate.open()
@@ -94,9 +94,9 @@ def test_the_card_notes_slow_inputs(notebook: Notebook) -> None:
 
 def test_a_serial_loop_mentions_map_once(notebook: Notebook) -> None:
     with (
-        patched(notebook, "missing_map.LONG_LOOP_S", 0),
-        patched(notebook, "missing_map.ONE_CORE", 1000),
-        patched(notebook, "missing_map.MissingMap.has_advised", False),
+        patched(notebook, "notes.missing_map.LONG_LOOP_S", 0),
+        patched(notebook, "notes.missing_map.ONE_CORE", 1000),
+        patched(notebook, "notes.missing_map.MissingMap.has_advised", False),
     ):
         outputs = [repr(notebook.run("%%remote\nfor x in [1]: abs(x)")) for _ in range(2)]
     assert ["--map" in output for output in outputs] == [True, False]
