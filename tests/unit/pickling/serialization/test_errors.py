@@ -360,7 +360,7 @@ def test_errors_of_rustray_are_sent_unchanged() -> None:
 @pytest.mark.parametrize(
     ("exit_code", "how", "advice"),
     [
-        (3, "exited with status 3", "return or raise"),
+        (3, "exited with status 3", "Return, or raise"),
         (-signal.SIGSEGV, "was killed by signal 11 (SIGSEGV)", "faulthandler"),
         (-signal.SIGKILL, "was killed by signal 9 (SIGKILL)", "out of memory"),
         (-signal.SIGTERM, "was killed by signal 15 (SIGTERM)", "max_retries="),
