@@ -1,6 +1,6 @@
 """The code of the guide and of some reference pages runs, and prints what the pages show.
 
-A block marked `python` or `ipython` is code. A block marked `text` is the output of the code before it.
+A block marked `python` or `ipython` is code. A block marked `text` is the output or the error of the code before it.
 In a notebook, "…" in an output stands for any text, and the comment `# raises NAME` expects an error.
 """
 
@@ -40,7 +40,7 @@ def run_cells(notebook: Notebook, text: str) -> None:
             assert shown.kind == expected[1], (code, shown)
         else:
             assert not shown.error and "UsageError" not in shown.text["stderr"], (code, shown)
-        actual = "\n".join([shown.text["stdout"], *shown.cards.values(), ""])
+        actual = "\n".join([shown.text["stdout"], *shown.cards.values(), shown.error, ""])
         pattern = ".*".join(map(re.escape, output.split("…")))
         assert re.search(pattern, actual), f"{code}\n{actual}"
 
@@ -53,6 +53,7 @@ def run_cells(notebook: Notebook, text: str) -> None:
         "guide/migrate",
         "guide/sweep",
         "guide/variables",
+        "loops",
         "map",
         "functions",
         "actors",
