@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.conftest import folder_until_exit
-from tests.support import ROOT, Gate
+from tests.support import ROOT, WAIT_S
 from tests.support.notebook import OPEN, PATIENT, Notebook, Shown
 
 
@@ -160,10 +161,13 @@ def test_what_works_with_what(notebook: Notebook) -> None:
 
 # -- get your results back -----------------------------------------------------------------------------------
 
-WAYS = dict(table_of("docs/guide/sweep.md", "Get your results back")[1:])  # type: ignore[arg-type]
-FIRST_CELL = (
-    "%load_ext rustray\n%rustray init\nimport time\nfrom pathlib import Path\nfrom tests.support import Gate"
-)
+WAYS = {row[0]: row[1] for row in table_of("docs/guide/sweep.md", "Get your results back")[1:]}
+FIRST_CELL = """%load_ext rustray
+%rustray init
+import time
+from contextlib import suppress
+from socket import create_connection
+"""
 SWEEP = """%%remote --map --name springs {option}
 rows = []
 for stiffness in [1, 4, 9]:
@@ -176,19 +180,36 @@ def commands_for(situation: str) -> list[str]:
     return re.findall("`(.*?)`", WAYS[situation])
 
 
-def run_cells_above(notebook: Notebook, in_last_iteration: str) -> None:
+def run_cells_above(notebook: Notebook, for_last_input: str) -> None:
     succeed(notebook, FIRST_CELL)
     succeed(
         notebook,
-        f"def simulate(stiffness):\n    if stiffness == 9:\n        {in_last_iteration}\n    return stiffness * 10",
+        f"def simulate(stiffness):\n    if stiffness == 9:\n        {for_last_input}\n    return stiffness * 10",
     )
 
 
-def start_until_last_iteration(notebook: Notebook, gate: Gate) -> str:
-    cell = notebook.start(SWEEP.format(option=""))
-    gate.wait_for_waiters()
-    notebook.read(lambda message: "2 of 3 done" in str(message["content"]))
-    return cell
+@pytest.fixture
+def listener() -> Iterator[socket.socket]:
+    """Iterations wait for this socket. The files of a `Gate` would change, and so `--resume` would refuse the run."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(WAIT_S)
+        yield listener
+
+
+def line_that_waits_for(listener: socket.socket) -> str:
+    return (
+        f"with suppress(ConnectionError), create_connection({listener.getsockname()}) as peer: peer.recv(1)"
+    )
+
+
+@contextmanager
+def in_last_iteration(notebook: Notebook, listener: socket.socket) -> Iterator[str]:
+    """Start the sweep, and yield its cell. Its last iteration waits until this block ends."""
+    # Without retries, each iteration is a batch. Otherwise the second result may wait for the third one.
+    cell = notebook.start(SWEEP.format(option="--retries 0"))
+    with listener, listener.accept()[0]:
+        notebook.read(lambda message: "2 of 3 done" in str(message["content"]))
+        yield cell
 
 
 def reused_by(notebook: Notebook, option: str) -> str | None:
@@ -211,28 +232,23 @@ def test_results_after_a_failure(notebook: Notebook) -> None:
     assert reused_by(notebook, option) == "[True, True, False]"
 
 
-def test_results_after_a_stop(notebook: Notebook, tmp_path: Path) -> None:
+def test_results_after_a_stop(notebook: Notebook, listener: socket.socket) -> None:
     (option,) = commands_for("You have stopped the loop")
-    gate = Gate(tmp_path / "gate")
-    run_cells_above(notebook, f"Gate(Path({str(gate.path)!r})).wait()")
+    run_cells_above(notebook, line_that_waits_for(listener))
     succeed(notebook, PATIENT)
-    cell = start_until_last_iteration(notebook, gate)
-    notebook.interrupt()
-    assert notebook.finish(cell).kind == "KeyboardInterrupt"
-    gate.open()
+    with in_last_iteration(notebook, listener) as cell:
+        notebook.interrupt()
+        assert notebook.finish(cell).kind == "KeyboardInterrupt"
     assert reused_by(notebook, option) == "[True, True, False]"
 
 
-def test_results_after_a_restart(notebook: Notebook, tmp_path: Path) -> None:
+def test_results_after_a_restart(notebook: Notebook, listener: socket.socket) -> None:
     attach, option = commands_for("You have restarted the kernel while the loop was running")
-    gate = Gate(tmp_path / "gate")
-    wait = f"Gate(Path({str(gate.path)!r})).wait()"
-    run_cells_above(notebook, wait)
-    start_until_last_iteration(notebook, gate)
-    notebook.restart()
-    run_cells_above(notebook, wait)
-    progress = succeed(notebook, attach)
-    gate.open()
+    run_cells_above(notebook, line_that_waits_for(listener))
+    with in_last_iteration(notebook, listener):
+        notebook.restart()
+        run_cells_above(notebook, line_that_waits_for(listener))
+        progress = succeed(notebook, attach)
     notebook.wait_until(lambda: "3 of 3 done" in progress.card)
     assert reused_by(notebook, option) == "[True, True, True]"
     succeed(notebook, "%rustray stop")
