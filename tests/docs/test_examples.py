@@ -1,6 +1,6 @@
 """The code of the guide and of some reference pages runs, and prints what the pages show.
 
-A block marked `python` or `ipython` is code. A block marked `text` is the output or the error of the code before it.
+A block marked `python` or `ipython` is code. A block marked `text` is the output of the code before it, or its refusal.
 In a notebook, "…" in an output stands for any text, and the comment `# raises NAME` expects an error.
 """
 
@@ -39,8 +39,11 @@ def run_cells(notebook: Notebook, text: str) -> None:
         if expected := re.search(r"# raises (\w+)", code):
             assert shown.kind == expected[1], (code, shown)
         else:
-            assert not shown.error and "UsageError" not in shown.text["stderr"], (code, shown)
-        actual = "\n".join([shown.text["stdout"], *shown.cards.values(), shown.error, ""])
+            assert not shown.error, (code, shown)
+        is_refused = "UsageError" in shown.text["stderr"]
+        assert is_refused == output.startswith("UsageError"), (code, shown)
+        printed = shown.text["stderr" if is_refused else "stdout"]
+        actual = "\n".join([printed, *shown.cards.values(), ""])
         pattern = ".*".join(map(re.escape, output.split("…")))
         assert re.search(pattern, actual), f"{code}\n{actual}"
 
