@@ -1,4 +1,4 @@
-"""Two tables promise what works with a loop, and how to get its results back. These tests do what they say."""
+"""Two tables of the documentation promise what works with a loop, and how to get its results back."""
 
 from __future__ import annotations
 
