@@ -1,4 +1,4 @@
-"""Measures the loops of `plain_loops.py` and `ordinary_loops.py`: as they are, below `%%remote --map`, and with joblib.
+"""Measures plain loops: as they are, below `%%remote --map`, with joblib, and with a forked `Pool`.
 
     python -m benchmarks.added_line --pairs 3 [image_sum groupby ...]
 
@@ -21,6 +21,7 @@ from pathlib import Path
 import psutil
 from jupyter_client.blocking.client import BlockingKernelClient
 from jupyter_client.manager import start_new_kernel
+from long_loops import LONG_LOOPS
 from ordinary_loops import ORDINARY_LOOPS
 from plain_loops import LOOPS, SETUP
 from remote_cell import run
@@ -28,7 +29,7 @@ from rows import ROWS
 from systems import WORKERS, wait_until_idle
 
 FIRST_LOOP = "first_loop"
-ALL_LOOPS = LOOPS | ORDINARY_LOOPS | {FIRST_LOOP: ORDINARY_LOOPS["ode"]}
+ALL_LOOPS = LOOPS | ORDINARY_LOOPS | LONG_LOOPS | {FIRST_LOOP: ORDINARY_LOOPS["ode"]}
 START = f"rustray.init('local', num_cpus={WORKERS})"
 END_OF_LOKY = "joblib.externals.loky.get_reusable_executor(WORKERS).shutdown()"
 SAMPLING_SHARE = 0.03
@@ -39,6 +40,7 @@ WARM_UP = {
     "loky": "list(each(lambda _number: warm_up(), range(WORKERS)))",
 }
 WARM_UP["usual_loky"] = WARM_UP["loky"]
+WARM_UP["pool"] = "pass"
 FORGET = """
 for _name in set(globals()) - {0} - {{"_name"}}:
     del globals()[_name]
@@ -98,15 +100,18 @@ def run_cold(client: BlockingKernelClient, side: str, cell: str) -> float:
     return seconds
 
 
-def measure(client: BlockingKernelClient, name: str, sides: list[str]) -> None:
+def measure(client: BlockingKernelClient, name: str, sides: list[str], *, is_first_round: bool) -> None:
     loop = ALL_LOOPS[name]
     plain = textwrap.dedent(loop.plain).strip()
     cells = {
         "plain": plain,
-        "rustray": f"%%remote --map\n{plain}",
+        "rustray": f"%%remote --map {loop.name}\n{plain}",
         "loky": textwrap.dedent(loop.joblib),
         "usual_loky": textwrap.dedent(loop.usual_joblib),
+        "pool": loop.pool,
     }
+    if loop.is_slow_with_joblib and not is_first_round:
+        cells["usual_loky"] = ""
     run(client, f"{textwrap.dedent(loop.setup)}\nresults = {{}}\nof_loop = {{*globals(), 'of_loop'}}")
     memory_key = f"line_{name}_memory"
     has_memory_row = any(row.key == memory_key for row in ROWS)
@@ -127,14 +132,14 @@ def measure(client: BlockingKernelClient, name: str, sides: list[str]) -> None:
     run(client, FORGET.format("of_all"))
 
 
-def run_round(names: list[str], sides: list[str]) -> None:
+def run_round(names: list[str], sides: list[str], *, is_first_round: bool) -> None:
     # compare.py limits BLAS to one thread, but a plain loop may use all cores.
     variables = {name: value for name, value in os.environ.items() if not name.endswith("_NUM_THREADS")}
     manager, client = start_new_kernel(env=variables)
     try:
         run(client, f"%load_ext rustray\nWORKERS = {WORKERS}\n{SETUP}\nof_all = {{*globals(), 'of_all'}}")
         if FIRST_LOOP in names:
-            measure(client, FIRST_LOOP, sides)
+            measure(client, FIRST_LOOP, sides, is_first_round=is_first_round)
         else:
             run(client, START)
         for code in WARM_UP.values():
@@ -142,7 +147,7 @@ def run_round(names: list[str], sides: list[str]) -> None:
         wait_until_idle()
         for name in names:
             if name != FIRST_LOOP:
-                measure(client, name, sides)
+                measure(client, name, sides, is_first_round=is_first_round)
     finally:
         client.stop_channels()
         manager.shutdown_kernel()
@@ -154,11 +159,11 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=3)
     arguments = parser.parse_args()
     sides = list(WARM_UP)
-    for _round in range(arguments.pairs):
+    for number in range(arguments.pairs):
         with tempfile.TemporaryDirectory() as data, tempfile.TemporaryDirectory() as project:
             os.environ["RUSTRAY_DATA_DIR"] = data
             with contextlib.chdir(project):
-                run_round(arguments.names, sides)
+                run_round(arguments.names, sides, is_first_round=number == 0)
         sides.reverse()
 
 

@@ -1,4 +1,4 @@
-"""The loops of the README's table, for `added_line.py`.
+"""Short loops for `added_line.py`.
 
 The first five were chosen before any measurement, as common work with iterations from 10 ms to 1 s.
 The last two are shorter forms of the loops of `plain_loops.py` that gained least from the line in 0.9.0.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from plain_loops import LOOPS, Loop
 
 
-def _appending(function: str, inputs: str, setup: str) -> Loop:
+def appending(function: str, inputs: str, setup: str) -> Loop:
     """Return the loop that collects the value of a function for each input."""
     return Loop(
         setup=setup,
@@ -24,7 +24,7 @@ def _appending(function: str, inputs: str, setup: str) -> Loop:
 
 
 ORDINARY_LOOPS = {
-    "bootstrap": _appending(
+    "bootstrap": appending(
         "resampled_median",
         "range(240)",
         setup="""
@@ -32,7 +32,7 @@ ORDINARY_LOOPS = {
             def resampled_median(seed):
                 return np.median(np.random.default_rng(seed).choice(incomes, len(incomes)))""",
     ),
-    "csv_files": _appending(
+    "csv_files": appending(
         "daily_peak",
         "paths",
         setup="""
@@ -44,7 +44,7 @@ ORDINARY_LOOPS = {
             def daily_peak(path):
                 return pd.read_csv(path).groupby("day").x.max().mean()""",
     ),
-    "spots": _appending(
+    "spots": appending(
         "count_spots",
         "images",
         setup="""
@@ -52,7 +52,7 @@ ORDINARY_LOOPS = {
             def count_spots(image):
                 return scipy.ndimage.label(scipy.ndimage.median_filter(image, 5) > 0.7)[1]""",
     ),
-    "ode": _appending(
+    "ode": appending(
         "amplitude",
         "dampings",
         setup="""
@@ -62,7 +62,7 @@ ORDINARY_LOOPS = {
                     return y[1], damping * (1 - y[0] ** 2) * y[1] - y[0]
                 return scipy.integrate.solve_ivp(oscillator, (0, 250), [1, 0], rtol=1e-6).y[0].max()""",
     ),
-    "forests": _appending(
+    "forests": appending(
         "accuracy",
         "[8, 10, 12, 14]",
         setup="""

@@ -11,6 +11,8 @@ class Loop(NamedTuple):
     """The code that creates the data, the loop, the same work for joblib, and an expression for their result.
 
     `joblib` is tuned by hand. `usual_joblib` has one call for each input, and no options. It may be "".
+    So may `pool`, which forks a `multiprocessing.Pool`. `name` follows `--map`.
+    If `usual_joblib` needs minutes, the loop `is_slow_with_joblib`, and that side runs only in the first round.
     """
 
     setup: str
@@ -18,10 +20,13 @@ class Loop(NamedTuple):
     joblib: str
     result: str
     usual_joblib: str = ""
+    pool: str = ""
+    name: str = ""
+    is_slow_with_joblib: bool = False
 
 
 SETUP = '''
-import ctypes, gc, itertools, math, time, timeit
+import ctypes, gc, itertools, math, multiprocessing, time, timeit
 import joblib, numba, numpy as np, pandas as pd
 import scipy.integrate, scipy.ndimage, sklearn.datasets, sklearn.ensemble, sklearn.model_selection
 from joblib import Parallel, delayed

@@ -14,6 +14,10 @@ QUIET_CORES = 0.25
 """A machine is quiet if other programs use less than this."""
 LOSS = 0.95
 """A ratio between this and 1 is within the noise."""
+BEST_RIVALS = {"loky": "tuned", "pool": "`Pool`"}
+"""The README shows the faster one of these sides."""
+FIRST_RECENT = 0, 10
+"""The rows of older versions have their own part of the page."""
 
 
 class Measured(TypedDict):
@@ -46,8 +50,13 @@ The ratio shows how many times better RustRay is than the first system under "ot
 Below 1x, [RustRay loses](#where-rustray-loses). Each round measures both systems. A row shows the two values of
 the round with the median ratio, and the range of the ratios in all rounds. The last column is the version of RustRay.
 """
+OLDER = """\
+## Figures of versions before 0.10
+
+We have not measured these rows again. The present version may be faster or slower.
+"""
 SLOW_LINKS = """\
-## Slow links
+### Slow links
 
 [slow_link.py](slow_link.py) sends 100 MB between hosts in network namespaces, without and with compression. The table
 is a DataFrame with repeated values, which shrinks to a seventh. The SSH rows are the median of five pairs with
@@ -68,7 +77,7 @@ On one machine, both versions run the same code. Random data does not shrink, so
 A fast link between overloaded machines can look slow, and then compression costs time.
 """
 PROJECT_COPY = """\
-## A project on a shared file system
+### A project on a shared file system
 
 [project_copy.py](project_copy.py) runs tasks on two nodes that share a copy of the project through FUSE mounts. Each
 of a map's 24 elements works for 0.1 s, writes a file and renames it. The times come from a single run of RustRay 0.6.0.
@@ -115,6 +124,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   `%%remote --map`. For joblib, each loop is rewritten by hand, mostly into one block for each worker. The workers have
   done their imports, and the plain loop's BLAS may use all cores. The loops of [ordinary_loops.py](ordinary_loops.py)
   also run with joblib as people write it: `Parallel(2)(delayed(f)(x) for x in xs)`. They may be measured with PyArrow.
+  The README's loops are in [long_loops.py](long_loops.py). They also run with a `Pool` that is forked in the cell.
+  No worker has seen their variables. With the dict of records, the usual joblib needs minutes, so it runs only once.
   Only the first loop of a new kernel includes `rustray.init`, and on both sides the start of the workers.
 - [wide_loops.py](wide_loops.py) runs the loops of [wide_cells.py](wide_cells.py) with 16 workers whose iterations
   mostly sleep. Its figures for 16 and 64 cores are estimates. `Pool` is forked in the cell, and runs in every round
@@ -243,23 +254,24 @@ def _mean(results: Results, rows: list[Row]) -> str:
     return f"{text} Without the best row, it is {without_best}.\n"
 
 
-def tables(results: Results, rows: list[Row]) -> str:
+def tables(results: Results, rows: list[Row], heading: str = "##") -> str:
     parts = [conditions(results, rows)]
     for title, section in SECTIONS.items():
-        if lines := [_line(results, row) for row in _measured(results, section) if row in rows]:
-            parts.append(f"## {title}\n")
+        if shown := [row for row in _measured(results, section) if row in rows]:
+            lines = [_line(results, row) for row in shown]
+            parts.append(f"{heading} {title}\n")
             if title in PREFACES:
                 parts.append(PREFACES[title])
             parts.append(table(["work", "RustRay", "others", "ratio", "range", "rounds", "version"], lines))
             if title in WITH_MEAN:
-                parts.append(_mean(results, _measured(results, section)))
+                parts.append(_mean(results, shown))
     return "\n".join(parts)
 
 
-def losses(results: Results) -> str:
+def losses(results: Results, rows: list[Row], title: str) -> str:
     """List each row in which any other side is better. The largest loss comes first."""
     lines = []
-    for row in ROWS:
+    for row in rows:
         for pair in _median_pairs(results, row):
             if pair.ratio < LOSS:
                 line = (
@@ -267,26 +279,43 @@ def losses(results: Results) -> str:
                     f"with {_value(row, pair.theirs)} against {_value(row, pair.ours)}. {row.reason}"
                 )
                 lines.append((pair.ratio, line.rstrip()))
-    return "## Where RustRay loses\n\n" + "".join(f"{line}\n" for _ratio, line in sorted(lines))
+    return f"{title}\n\n" + "".join(f"{line}\n" for _ratio, line in sorted(lines))
+
+
+def _is_recent(measured: Measured) -> bool:
+    return tuple(map(int, measured["version"].split(".")[:2])) >= FIRST_RECENT
 
 
 def results_page(results: Results) -> str:
-    return "\n".join([INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, PROJECT_COPY, METHOD])
+    recent = [row for row in _measured(results, ROWS) if _is_recent(results[row.key])]
+    older = [row for row in _measured(results, ROWS) if row not in recent]
+    parts = [INTRODUCTION, tables(results, recent), losses(results, recent, "## Where RustRay loses")]
+    if older:
+        parts += [
+            OLDER,
+            tables(results, older, "###"),
+            losses(results, older, "### Where these versions lose"),
+        ]
+    return "\n".join([*parts, SLOW_LINKS, PROJECT_COPY, METHOD])
 
 
 def readme_table(results: Results) -> str:
-    """Show the times of each loop. They all come from the round with the median gain over the plain loop."""
+    """Show the times of each loop in the round with its median gain. A side that has run once has only that time."""
     rows = _measured(results, SECTIONS[IN_README])
     lines = []
     for row in rows:
         pairs = pairs_with(results, row, "plain")
         median = median_pair(pairs)
         number = pairs.index(median)
-        times = {side: _value(row, _samples(results, row, side)[number]) for side in row.sides}
-        title = row.title.removeprefix("a loop that ")
-        gain = _times(median.ratio)
-        lines.append([title, times["plain"], times["rustray"], gain, times["usual_loky"], times["loky"]])
-    header = ["a loop that", "plain", "with the line", "gain", "joblib", "tuned joblib"]
+        seconds = {}
+        for side in row.sides:
+            samples = _samples(results, row, side)
+            seconds[side] = samples[min(number, len(samples) - 1)]
+        best = min(BEST_RIVALS, key=seconds.__getitem__)
+        times = [_value(row, seconds[side]) for side in ("plain", "rustray", "usual_loky")]
+        rival = f"{_value(row, seconds[best])} ({BEST_RIVALS[best]})"
+        lines.append([row.title.removeprefix("a loop that "), *times, rival])
+    header = ["a loop that", "plain", "with the line", "joblib", "best rival"]
     return f"{table(header, lines)}\n{conditions(results, rows)}"
 
 

@@ -32,7 +32,9 @@ PROGRAMS = {
     "primes": "example_programs primes",
     "code": "user_code",
     "line": "added_line",
-    "readme": "added_line bootstrap csv_files spots ode forests small_groups short_texts first_loop",
+    "readme": "added_line long_forests long_ode long_spots long_csv_files "
+    "long_texts long_records long_nest long_frames",
+    "short": "added_line bootstrap csv_files spots ode forests small_groups short_texts first_loop",
     "wide": "wide_loops",
     "wide_shapes": "wide_loops even rising falling mostly_done nested",
     "typical_files": "typical_maps typical_files",
@@ -110,6 +112,7 @@ READS_INPUTS = "The kernel alone reads the inputs, and writes each result in the
 WATCHES_GROUPS = (
     "The kernel cuts the groups before the start, and workers check that each group is unchanged."
 )
+LOADS_VARIABLES = "Each worker loads the variable, and checks that it is unchanged."
 STARTS = "The cluster starts, and imports the notebook's packages for later workers meanwhile."
 ALL = "pool dask ray frisky"
 
@@ -138,8 +141,13 @@ def _added_line(name: str, title: str, *, reason: str = "") -> Row:
     return Row(f"line_{name}", f"a loop that {title}", "s", "line", "plain loky", reason=reason)
 
 
+def _short(name: str, title: str, *, reason: str = "") -> Row:
+    return Row(f"line_{name}", f"a loop that {title}", "s", "short", "plain usual_loky loky", reason=reason)
+
+
 def _in_readme(name: str, title: str, *, reason: str = "") -> Row:
-    return Row(f"line_{name}", f"a loop that {title}", "s", "readme", "plain usual_loky loky", reason=reason)
+    rivals = "plain usual_loky loky pool"
+    return Row(f"line_long_{name}", f"a loop that {title}", "s", "readme", rivals, reason=reason)
 
 
 WIDE_LOOPS = {
@@ -206,7 +214,7 @@ def _large_values(engine: str) -> list[Row]:
 
 
 TYPICAL = "Typical map cells: the CPU time of all processes"
-IN_README = "Five ordinary loops, two with very short iterations, and a first loop"
+IN_README = "The loops of the README"
 ADDED_LINE = "Plain loops with one added line"
 SLEEPING = "Loops with 16 workers and sleeping iterations"
 AT_16 = "Estimates for 16 cores"
@@ -229,14 +237,24 @@ WITH_MEAN = TYPICAL, ADDED_LINE, AT_16, AT_64
 # fmt: off
 SECTIONS = {
     IN_README: [
-        _in_readme("forests", "cross-validates 4 random forests"),
-        _in_readme("ode", "solves 8 differential equations"),
-        _in_readme("spots", "counts the spots in 24 images"),
-        _in_readme("csv_files", "summarizes 80 CSV files"),
-        _in_readme("bootstrap", "resamples a median 240 times"),
-        _in_readme("small_groups", "fits 700 small groups of a table", reason=WATCHES_GROUPS),
-        _in_readme("short_texts", "scores 30,000 short texts", reason=READS_INPUTS),
-        _in_readme("first_loop", "solves the 8 equations in a new kernel, and starts the workers", reason=STARTS),
+        _in_readme("forests", "cross-validates 16 random forests"),
+        _in_readme("ode", "solves 72 differential equations"),
+        _in_readme("spots", "counts the spots in 110 images"),
+        _in_readme("csv_files", "summarizes 200 CSV files"),
+        _in_readme("texts", "searches a list of 600,000 texts", reason=LOADS_VARIABLES),
+        _in_readme("records", "reads a dict of 300,000 records", reason=LOADS_VARIABLES),
+        _in_readme("nest", "runs 3 × 120 trials, with `--map trial`"),
+        _in_readme("frames", "scores 1,500 quick video frames from a generator", reason=READS_INPUTS),
+    ],
+    "Short loops: five ordinary ones, two with very short iterations, and a first loop": [
+        _short("forests", "cross-validates 4 random forests"),
+        _short("ode", "solves 8 differential equations"),
+        _short("spots", "counts the spots in 24 images"),
+        _short("csv_files", "summarizes 80 CSV files"),
+        _short("bootstrap", "resamples a median 240 times"),
+        _short("small_groups", "fits 700 small groups of a table", reason=WATCHES_GROUPS),
+        _short("short_texts", "scores 30,000 short texts", reason=READS_INPUTS),
+        _short("first_loop", "solves the 8 equations in a new kernel, and starts the workers", reason=STARTS),
     ],
     ADDED_LINE: [
         _added_line("image_sum", "adds up 1,500 images of 2 MB", reason=SENDS_ARRAYS),
@@ -249,7 +267,7 @@ SECTIONS = {
         _added_line("big_dict", "reads a dict of 300,000 records", reason="Workers check that the dict is unchanged."),
         _added_line("uneven", "has ten iterations of uneven length"),
         _added_line("blas", "solves 48 systems with BLAS, which uses all cores already"),
-        _added_line("numba", "calls a Numba function, which each worker compiles again"),
+        _added_line("numba", "calls a Numba function"),
         _added_line("generator", "scores 90,000 short texts from a generator", reason=READS_INPUTS),
     ],
     "From which length of an iteration the line pays": [

@@ -16,7 +16,7 @@ import rustray
 from rustray import clusters
 
 from ..support import ROOT
-from ..support.readme import first_example
+from ..support.readme import first_example, shortened
 from .lab import EXTENSION, running_lab
 from .notebook import COLOUR, write_notebook
 from .sidebar import card, open_sidebar
@@ -76,7 +76,8 @@ def test_messages_lead_to_the_installed_documentation(python: Path, tmp_path: Pa
 
 def test_the_first_example_of_the_readme(python: Path, tmp_path: Path) -> None:
     path = tmp_path / "first.ipynb"
-    write_notebook(path, *first_example(), "print(f'{len(distances)} {rustray.__file__}')")
+    init, loop = first_example()
+    write_notebook(path, init, shortened(loop), "print(f'{len(distances)} {rustray.__file__}')")
     run(python.with_name("jupyter-execute"), "--inplace", path, folder=tmp_path)
     check = nbformat.read(path, as_version=4).cells[-1]
     assert check.outputs[0].text.startswith(f"100 {python.parents[1]}{os.sep}")

@@ -16,10 +16,10 @@ from rustray._ui import cli
 from rustray._ui.cli import runs as runs_command
 from rustray.testing import Cluster
 from tests.conftest import folder_until_exit
-from tests.support import eventually, run_program, rustray_command, ticks
+from tests.support import ROOT, eventually, run_program, rustray_command, ticks
 from tests.support.notebook import Notebook, Shown
 from tests.support.patient_head import PatientCluster
-from tests.support.readme import example, first_example
+from tests.support.readme import example, first_example, shortened
 
 CPUS = 2
 
@@ -77,6 +77,29 @@ def test_the_script(tmp_path: Path) -> None:
 def repaired(loop: str) -> str:
     """Return the loop of the README for files with any header. Each iteration that runs prints a word."""
     return loop.replace("data.y", "data.iloc[:, 0]") + "\n    print('computing')"
+
+
+def test_the_first_loop_has_plots_and_a_table(notebook: Notebook) -> None:
+    # On a fast machine, the loop would end too early with its own inputs.
+    cell = notebook.start(example("%%remote").replace("range(8000)", "range(80_000)"))
+    html = notebook.shown[cell].html
+    notebook.read(until=lambda _message: any("<svg" in card for card in html.values()))
+    (card,) = html.values()
+    notebook.interrupt()
+    notebook.finish(cell)
+    assert "distances" in card
+    table = "rustray.runs()[0].to_pandas()"
+    assert (
+        succeed(notebook, f"bool({table}.distances[0] == distances[0]), int({table}.seed[1])").value
+        == "(True, 1)"
+    )
+
+
+def test_a_name_chooses_the_inner_loop(notebook: Notebook) -> None:
+    line = re.findall(r"`(%%remote --map \w+)`", (ROOT / "README.md").read_text())[0]
+    nest = "import os\nfor size in [2]:\n    kernel = os.getpid()\n    pids = [os.getpid() for trial in range(size)]"
+    succeed(notebook, f"{line}\n{nest}")
+    assert succeed(notebook, "kernel == os.getpid(), kernel in pids").value == "(True, False)"
 
 
 def test_a_loop_that_would_give_other_values_is_refused(notebook: Notebook) -> None:
@@ -146,7 +169,8 @@ def notes_in(notebook: Notebook) -> set[str]:
 
 def test_a_day_with_the_examples(tmp_path: Path) -> None:
     """This notebook has its own cluster, which stops in the evening."""
-    init, first_cell = first_example()
+    init, long_cell = first_example()
+    first_cell = shortened(long_cell)
     magic, body = example("%%remote --map --name").split("\n", 1)
     fixed = f"{magic} --resume --cache\n{repaired(body)}"
     (tmp_path / "data").mkdir()

@@ -16,3 +16,9 @@ def example(start: str) -> str:
 def first_example() -> list[str]:
     """Return the first two cells: the one that starts a cluster, and the one that runs on it."""
     return [example("%load_ext rustray"), example("%%remote")]
+
+
+def shortened(loop: str) -> str:
+    """Give the first loop 100 inputs. With all its inputs, it runs long enough to show its plots."""
+    assert "range(8000)" in loop
+    return loop.replace("range(8000)", "range(100)")

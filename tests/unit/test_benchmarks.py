@@ -23,8 +23,8 @@ def report(monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
     del sys.modules["report"], sys.modules["rows"]
 
 
-def measured(samples: dict[str, list[float]]) -> dict[str, object]:
-    return {"version": "V", "date": "D", "machine": "M", "busy_cores": 0, "samples": samples}
+def measured(samples: dict[str, list[float]], version: str = "1.0") -> dict[str, object]:
+    return {"version": version, "date": "D", "machine": "M", "busy_cores": 0, "samples": samples}
 
 
 def test_the_pages_are_current(report: ModuleType) -> None:
@@ -42,12 +42,12 @@ def test_the_page_shows_ratios_of_pairs_losses_and_load(report: ModuleType) -> N
     rows = {key: measured(sides) for key, sides in samples.items()}
     rows["first_fits"]["busy_cores"] = 1
     page = report.results_page(rows)
-    assert "| 1 s | joblib 2 s; Ray 0.5 s | 2x | 1x to 3x | 3 | V |" in page
+    assert "| 1 s | joblib 2 s; Ray 0.5 s | 2x | 1x to 3x | 3 | 1.0 |" in page
     assert "| 1 s | `Pool` 4 s | 4x |  | 1 |" in page
     assert "| 4,000/s | `Pool` 1,000/s | 4x |" in page
     assert "scikit-learn: Ray is **4 times** better, with 0.5 s against 2 s." in page
     assert "a chain of" not in page and "## Tasks that read variables" not in page
-    assert page.count("Measured on D with RustRay V: M.") == 1
+    assert page.count("Measured on D with RustRay 1.0: M.") == 1
     assert "Other programs used the machine during 1 of the rows" in page
 
 
@@ -67,9 +67,23 @@ def test_sleeps_and_estimates_are_named_and_stay_out_of_the_readme(report: Modul
 
 
 def test_the_readme_shows_both_rivals_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
-    samples = {"rustray": [1, 4], "usual_loky": [7, 9], "loky": [6, 8], "plain": [3, 2]}
-    results = {"line_forests": measured(samples)}
-    assert "forests | 2 s | 4 s | 0.5x | 9 s | 8 s |" in report.readme_table(results)
+    samples = {"rustray": [1, 4], "usual_loky": [9], "loky": [6, 8], "pool": [7, 5], "plain": [3, 2]}
+    results = {"line_long_forests": measured(samples)}
+    assert "forests | 2 s | 4 s | 9 s | 5 s (`Pool`) |" in report.readme_table(results)
+
+
+def test_the_readme_has_only_loops_of_four_seconds_or_more(report: ModuleType) -> None:
+    table = report.readme_table(json.loads((FOLDER / "results.json").read_text()))
+    plain_s = [float(line.split("|")[2].removesuffix(" s ")) for line in table.splitlines() if " s |" in line]
+    assert 0 < len(plain_s) <= 8 and min(plain_s) >= 4
+
+
+def test_rows_of_old_versions_have_their_own_heading(report: ModuleType) -> None:
+    samples: dict[str, list[float]] = {"rustray": [4], "loky": [1]}
+    results = {"typical_csv": measured(samples, "0.9.0"), "typical_fits": measured(samples, "0.10.0")}
+    recent, older = report.results_page(results).split("## Figures of versions before 0.10")
+    assert "| 0.10.0 |" in recent and "| 0.9.0 |" not in recent
+    assert "| 0.9.0 |" in older and "| 0.10.0 |" not in older
 
 
 @pytest.mark.slow
