@@ -24,9 +24,8 @@ _LEFT_OUT = [name for name in _parameters.validate if name.startswith(_NOT_THE_L
 
 
 def find_reducer(kind: type) -> Reducer | None:
-    is_report = any(
-        base.__name__ == "PdfPages" for base in kind.__mro__
-    )  # the backends pdf and pgf each have one
+    # The backends pdf and pgf each have one.
+    is_report = any(base.__name__ == "PdfPages" for base in kind.__mro__)
     return _refuse_pages if is_report else None
 
 

@@ -13,11 +13,6 @@ import numpy as np
 from rustray._integrations.array_copies import bounds_of, owner_of
 from rustray.stable import stable_name
 
-OTHER_LAYOUT = (
-    "An iteration has stored a view of an array in its input, but the notebook's array has another memory layout than "
-    "the worker's copy. Store a copy, as in a[:2].copy()."
-)
-
 
 class View:
     """Its pickle becomes a view of the array that the pickle of `base` becomes."""
@@ -39,7 +34,10 @@ def _view(
     base: np.ndarray, order: Literal["C", "F"], layout: dict[str, Any], is_writable: bool
 ) -> np.ndarray:
     if not base.flags[order]:
-        raise ValueError(OTHER_LAYOUT)
+        raise ValueError(
+            "An iteration has stored a view of an array in its input, but the notebook's array has another memory "
+            "layout than the worker's copy. Store a copy, as in a[:2].copy()."
+        )
     view = np.ndarray(buffer=base.reshape(-1, order=order).view("u1"), **layout)
     if not is_writable:
         view.flags.writeable = False

@@ -47,9 +47,8 @@ class Cell(NamedTuple):
         cell = self.input
         values: dict[str, object] = {"-o": cell.wanted, "the seed": options.seed}
         if cell.loop:
-            values[COLLECTED] = (
-                cell.loop.body.form
-            )  # a saved value writes into the variables that its code had
+            # A saved value writes into the variables that its code had.
+            values[COLLECTED] = cell.loop.body.form
             # Version 0.10 has also saved runs of `--map 'x in xs'`, whose rows have no writes.
             values["-o"] = cell.wanted, "with writes"
         is_cached = cell.rules and cell.rules.cache

@@ -18,11 +18,6 @@ from rustray._integrations.mlflow import active_run_name
 from rustray._pickling.serialization.global_names import code_names, imported_modules
 from rustray._runtime.client.session import current
 
-OTHER_BACKEND = (
-    'The notebook\'s joblib.parallel_config("rustray") does not apply in a remote cell, so joblib uses only the CPUs '
-    "of one machine there. To use the whole cluster, run the cell without %%remote."
-)
-
 
 def note_settings(shell: Any, code: CellCode, *, is_workspace: bool = False) -> None:
     """Name the settings of libraries that only the notebook has, or that only the workers of this code will have."""
@@ -58,7 +53,10 @@ def note_joblib_backend(code: CellCode, space: dict[str, object]) -> None:
         elif type(n_jobs := inspect.getattr_static(value, "n_jobs", None)) is int and n_jobs != 1:
             words.add("n_jobs")
     if words & {"n_jobs", "Parallel"} and not words & {"parallel_config", "parallel_backend"}:
-        note_once(OTHER_BACKEND)
+        note_once(
+            'The notebook\'s joblib.parallel_config("rustray") does not apply in a remote cell, so joblib uses only '
+            "the CPUs of one machine there. To use the whole cluster, run the cell without %%remote."
+        )
 
 
 def note_pyro_parameters(code: CellCode, space: dict[str, object], cell: str) -> None:

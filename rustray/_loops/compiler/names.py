@@ -46,7 +46,8 @@ def better_name(
     """
     functions = functions_called_by(statements, lines, variables, enters_loops=True).values()
     present = {(site.function_name, site.loop.line) for site in kept if site.function}
-    for function, scope in ("", lines), *((each.definition.name, each.statements) for each in functions):
+    scopes = {"": lines} | {function.definition.name: function.statements for function in functions}
+    for function, scope in scopes.items():
         for candidate in all_candidates(scope):
             if (function, for_line(candidate.statement)) in present or not may_be_slow(candidate, variables):
                 continue

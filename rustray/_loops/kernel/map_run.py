@@ -79,9 +79,8 @@ async def run_loop_cell(
         note_mlflow_run(of_workers, shell.user_ns)
         note_pyro_parameters(of_workers, shell.user_ns, name)
         start = functools.partial(_new_run, shell, execution, name=name, source=code.source)
-        if (
-            replay is None
-        ):  # a debugger repeats an iteration. The user may have connected to another cluster since
+        if replay is None:
+            # A debugger repeats an iteration. The user may have connected to another cluster since.
             _repeat_iteration(
                 functools.partial(start, session=current(), cards=CellCards(), held=None), elements
             )

@@ -149,7 +149,8 @@ def _items(form: Form, holes: Sequence[Any]) -> Iterator[tuple[list[object], obj
         yield keys, value
         return
     has_pairs = form.effect is Effect.PAIRS
-    for item in value.items() if has_pairs and isinstance(value, Mapping) else value:
+    items = value.items() if has_pairs and isinstance(value, Mapping) else value
+    for item in items:
         if has_pairs and type(item) is tuple and len(item) == 2:
             yield [*keys, item[0]], item[1]
         else:  # a set and a `Counter` also have `update`, and take single items

@@ -247,9 +247,8 @@ class InputChanges:
                 return name in names
             case ast.Compare() if any(isinstance(operator, ast.Is | ast.IsNot) for operator in node.ops):
                 operands = [node.left, *node.comparators]
-                has_constant = any(
-                    isinstance(operand, ast.Constant) for operand in operands
-                )  # as in `is None`
+                # `is None` compares with a constant.
+                has_constant = any(isinstance(operand, ast.Constant) for operand in operands)
                 return not has_constant and self._first_alias(operands, names) is not None
             case ast.Call():
                 return self._is_changing_call(node, names)

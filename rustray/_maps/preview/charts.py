@@ -15,8 +15,6 @@ from rustray._maps.preview.table import Table, combinations
 Glyph = Literal["dots", "lines", "cells"]
 MAX_GAPS = 16
 """A heat map has gaps where the sample has no row. It needs one of this many."""
-THINNED = "The plots show an even sample, and the extremes."
-PARTIAL = "The plots show only a part of the rows, and may lack extremes and NaNs."
 CACHED = "Results from the cache are not plotted."
 
 
@@ -109,9 +107,9 @@ def notes_of(preview: Preview, charts: Sequence[Chart]) -> str:
     if counts := [f"{count:,} in {escape(name)}" for name, count in preview.not_finite.items()]:
         notes.append(f'<b style="color:{colours.FAILED}">|</b> NaN or infinite: {", ".join(counts)}.')
     if preview.is_partial:
-        notes.append(PARTIAL)
+        notes.append("The plots show only a part of the rows, and may lack extremes and NaNs.")
     elif preview.is_thinned:
-        notes.append(THINNED)
+        notes.append("The plots show an even sample, and the extremes.")
     if preview.lacks_cached:
         notes.append(CACHED)
     return " ".join(notes)

@@ -48,7 +48,8 @@ class PiecePickler(ByValuePickler):
 
     def dump_containers(self, values: Sequence[object]) -> None:
         """Set `containers`, if these values have large containers of built-in data. Call it before `dump`."""
-        containers = {id(each): each for each in large_containers(values) if self._begins_as_builtin(each)}
+        builtin = filter(self._begins_as_builtin, large_containers(values))
+        containers = {id(container): container for container in builtin}
         lengths = {key: len(container) for key, container in containers.items()}
         variables = [containers.pop(id(value)) for value in values if id(value) in containers]
         if not (lengths and self._dump_builtin([*variables, tuple(containers.values())])):

@@ -59,9 +59,8 @@ def _plot(title: str, x_name: str, **options: Any) -> figure:
 
 def item(drawing: Drawing) -> dict[str, Any]:
     """Return the plots and the timeline, in the format of BokehJS's `embed_item`."""
-    x_ranges: dict[str, DataRange1d] = defaultdict(
-        lambda: DataRange1d(renderers=[])
-    )  # plots with the same axis zoom together
+    # Plots with the same axis zoom together.
+    x_ranges: dict[str, DataRange1d] = defaultdict(lambda: DataRange1d(renderers=[]))
     plots = [_chart(frame, x_ranges[frame.glyph]) for frame in drawing.frames]
     per_row = PER_ROW if len(plots) != PER_ROW + 1 else 2
     rows = [

@@ -11,9 +11,8 @@ class Phase(Enum):
     WAITING = auto()  # the cell runs, and writes the remaining rows after its last iteration
     POSTPONED = auto()  # the cell has ended, and `%rustray get` may write the remaining rows
     DAMAGED = auto()  # a write has failed. `%rustray get` may write all rows again, into new variables
-    ONLY_RESUME = (
-        auto()
-    )  # an `Obstacle` prevents the remaining writes, so only `--resume` can finish the loop
+    # An `Obstacle` prevents the remaining writes, so only `--resume` can finish the loop.
+    ONLY_RESUME = auto()
     WRITTEN = auto()
 
 
@@ -90,7 +89,6 @@ class WriteState:
         self.needed_change = needed_change
 
     def block(self, obstacle: Obstacle) -> None:
-        self.obstacle = (
-            obstacle  # first, so that the stop button cannot leave `ONLY_RESUME` without its obstacle
-        )
+        # In this order, the stop button cannot leave `ONLY_RESUME` without its obstacle.
+        self.obstacle = obstacle
         self.on(Event.BLOCKED)
