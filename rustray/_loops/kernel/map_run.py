@@ -89,8 +89,10 @@ async def run_loop_cell(
         if "seed" not in options.given:
             elements = elements._replace(seeds=seeds)
         start = functools.partial(start, session=session, cards=cards, held=held)
+        planning_s = time.monotonic() - driver.execution_began
         with advising_on_handles(), seeds.advancing(), held.recording(execution, replay):
             results = run_map(shell, start, name, elements, execution)
+        cards.add_planning(planning_s)
         if options.loop_names and (problem := cards.lack_of_gain(lambda: count_cpus(session))):
             line = driver.line_without(execution.site)
             results._state.note(Advice(f"{problem} Without this name, write {line}" if line else problem))

@@ -235,6 +235,12 @@ def test_the_card_says_if_the_executions_are_too_short(cell: Cell) -> None:
     assert shown.card.count("too short") == 1 and "write `%%remote --map`" in shown.card, shown.card
 
 
+def test_the_time_of_a_loop_includes_what_the_kernel_does_before_each_execution(cell: Cell) -> None:
+    inputs = "time.sleep(0.6) or range(3)"
+    shown = cell.run("import time\n" + NEST.format("range(10)").replace("range(3)", f"({inputs})"))
+    assert "too short" in shown.card, shown.card
+
+
 def test_the_card_names_the_inner_loop_of_a_slow_input(notebook: Notebook, tmp_path: Path) -> None:
     limits = (
         "from rustray._loops.kernel.notes import idle_cpus\nidle_cpus.IDLE_S, idle_cpus.LONG_ITERATION_S = {}"

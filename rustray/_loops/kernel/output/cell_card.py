@@ -80,6 +80,11 @@ class CellCards:
             self._card.follow(state, id)
         return self._card
 
+    def add_planning(self, seconds: float) -> None:
+        """Count the time before the run of the latest execution. The proof for a refit may take longer than the run."""
+        if self._card is not None:
+            self._card.add_time(seconds)
+
     def lack_of_gain(self, count_cpus: Callable[[], float]) -> str:
         """Return, once for each site, why its executions gain no time. Call this after each of them."""
         if self._card is None or (title := loop_of(self._card.state).title) in self._advised:
@@ -121,6 +126,9 @@ class CellCard(MapCard):
         self._sites = self.totals()
         self._earlier_notes = dict.fromkeys([*self._earlier_notes, *progress.sentences(self.state)])
         self.state, self.id = state, id
+
+    def add_time(self, seconds: float) -> None:
+        self._sites.setdefault(loop_of(self.state).title, SiteTotals()).elapsed_s += seconds
 
     def totals(self) -> dict[str, SiteTotals]:
         """Return the sums for each site, with the latest execution."""
