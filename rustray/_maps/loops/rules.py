@@ -64,6 +64,9 @@ class Rule(Enum):
       from the results. Replace `if key in results: continue` with a loop over the missing inputs.
     - Assign each variable of an iteration before you read it. Create an estimator in the body if it may continue its
       last fit.
+    - If each iteration changes an object and then restores it, as for the importance of a column, change a copy in the
+      body instead. Or name the object in `--private`.
+    - If the slow function draws on your `ax`, let it return its data. Draw in the body.
 
     Refused:
         %%remote --map

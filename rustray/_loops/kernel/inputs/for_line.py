@@ -81,7 +81,7 @@ class LiveIterable:
             raise Rule.RESULTS_CHANGE_INPUTS.error_at(
                 self._line,
                 f"reads `{self._name}`, and the writes of the loop change its later inputs.",
-                f"Collect the results in another variable, or loop over a copy of `{self._name}`.",
+                f"Collect the results in another variable. To ignore the changes, loop over a copy of `{self._name}`.",
             )
 
 
