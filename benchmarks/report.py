@@ -263,7 +263,7 @@ def tables(results: Results, rows: list[Row], heading: str = "##") -> str:
             if title in PREFACES:
                 parts.append(PREFACES[title])
             parts.append(table(["work", "RustRay", "others", "ratio", "range", "rounds", "version"], lines))
-            if title in WITH_MEAN:
+            if title in WITH_MEAN and len(shown) > 1:
                 parts.append(_mean(results, shown))
     return "\n".join(parts)
 

@@ -19,7 +19,6 @@ import pytest
 import rustray
 from rustray._base.system.files import devices_with_access_times
 from rustray._maps import progress
-from rustray._maps.job import overwrites
 from tests.support.data_files import read_number, write_number
 from tests.unit.runtime.fingerprints.programs import run
 
@@ -315,7 +314,7 @@ def test_the_cache_runs_only_what_it_must(sweep: Sweep) -> None:
     project = Project(sweep)
     assert project.map(cache=True) == {0, 1, 2}
     # This note is right if two workers have run the sweep that has a progress file.
-    assert set(project.notes) <= {overwrites.NOTE.format("progress.txt")}
+    assert all("have replaced the file progress.txt" in note for note in project.notes), project.notes
     project.next_cell()
     assert project.map(cache=True) == set()
 

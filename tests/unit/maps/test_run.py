@@ -98,6 +98,9 @@ def session(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Session
     ours, theirs = socket.socketpair()
     made = Session(NodeBackend(ours))
     monkeypatch.setattr(run_module, "current_or_none", lambda: made)
+    monkeypatch.setattr(
+        needless, "ASK_S", math.inf
+    )  # a slow hash would take a report from the owner's script
     with ours, theirs:
         yield made
 
@@ -289,6 +292,7 @@ def test_a_success_waits_for_a_begun_hash_only_if_the_owner_needs_it(
 ) -> None:
     monkeypatch.setattr(map_values, "YOUNG_LOOP_S", 0.0)
     monkeypatch.setattr(needless, "ASK_S", 0.0)
+    monkeypatch.setattr(inputs_module, "READ_S", math.inf)  # the owner ends after the first chunk
     end = dataclasses.replace(finished(range(4), Status.DONE), uses_disk=True, needs_hashes=needs_hashes)
     owner = EndingOwner(end)
     run_loop(session, owner, [["a"], ["b"], ["c"], ["d"]])
