@@ -192,7 +192,8 @@ def test_resume_does_not_run_beside_its_earlier_attempt(notebook: Notebook, tmp_
     prepare(notebook)
     notebook.make_gate(tmp_path / "gate")
     refused = notebook.run(cell).error
-    assert "%rustray attach" in refused and "%rustray cancel sweep" in refused
+    earlier = next(run for run in rustray.runs("sweep") if run.size)
+    assert "%rustray attach" in refused and f"%rustray cancel {earlier.id[:6]}" in refused
     notebook.run("%rustray attach")
     gate.open()
     assert notebook.run("%rustray get fits\nlist(fits)").value == "[[0], [1], [2]]"
