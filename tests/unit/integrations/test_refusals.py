@@ -36,7 +36,9 @@ def test_types_of_ctypes() -> None:
 
 def test_connections_of_sqlite(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "file.db")) as connection:
-        with pytest.raises(SerializationError, match="sqlite3.Connection.*Create this object in the task"):
+        with pytest.raises(
+            SerializationError, match="sqlite3.Connection.*Create this object where it is used"
+        ):
             serialize(connection)
 
 

@@ -330,7 +330,7 @@ def test_an_object_of_a_library_needs_a_setup_step(monkeypatch: pytest.MonkeyPat
     with pytest.raises(SerializationError, match=r"belongs to pytest.*%%remote --setup"):
         serialize(lambda: interpreter)
     for of_user in (own, LOCK):
-        with pytest.raises(SerializationError, match="Create this object in the task"):
+        with pytest.raises(SerializationError, match="Create this object where it is used"):
             serialize([of_user])
 
 
