@@ -1,6 +1,6 @@
 """Measures loops with large variables or slow imports: plain, with the line, with joblib, and with a forked `Pool`.
 
-    python -m benchmarks.heavy_loops --pairs 3 [records graph ...]
+    python benchmarks/heavy_loops.py --pairs 3 [records graph ...]
 
 Each loop gets a new kernel in each round. Then each side runs it three times:
 

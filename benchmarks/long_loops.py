@@ -29,8 +29,8 @@ def _heavy(name: str) -> Loop:
 
 
 LONG_LOOPS = {
-    "long_forests": _with_pool("accuracy", "range(5, 21)", ORDINARY_LOOPS["forests"].setup),
-    "long_ode": _with_pool("amplitude", "np.linspace(1, 3, 72)", ORDINARY_LOOPS["ode"].setup),
+    "long_forests": _with_pool("accuracy", "range(5, 19)", ORDINARY_LOOPS["forests"].setup),
+    "long_ode": _with_pool("amplitude", "np.linspace(1, 3, 56)", ORDINARY_LOOPS["ode"].setup),
     "long_spots": _with_pool("count_spots", "images", ORDINARY_LOOPS["spots"].setup.replace("(24,", "(110,")),
     "long_csv_files": _with_pool(
         "daily_peak",

@@ -237,8 +237,8 @@ WITH_MEAN = TYPICAL, ADDED_LINE, AT_16, AT_64
 # fmt: off
 SECTIONS = {
     IN_README: [
-        _in_readme("forests", "cross-validates 16 random forests"),
-        _in_readme("ode", "solves 72 differential equations"),
+        _in_readme("forests", "cross-validates 14 random forests"),
+        _in_readme("ode", "solves 56 differential equations"),
         _in_readme("spots", "counts the spots in 110 images"),
         _in_readme("csv_files", "summarizes 200 CSV files"),
         _in_readme("texts", "searches a list of 600,000 texts", reason=LOADS_VARIABLES),
