@@ -24,6 +24,7 @@ class Rule(Enum):
 
     - `while`, `async for`, generator expressions, `df.apply` and `n_jobs` do not count. Neither does a loop behind
       `%time`.
+    - For a `for` loop inside a `while` loop, [name its variable](loops.md#named-loops) after `--map`.
     - Move the loop of a method, a closure, a decorated function, a generator or a module into the cell. Or use
       [`rustray.map`](map.md).
     - The `for` line cannot have `await`. Collect the inputs in a line above it.
@@ -89,6 +90,8 @@ class Rule(Enum):
     - If no iteration needs the changes of another, create the object in the body. Or add `--private NAME`, which leaves
       the notebook's object unchanged, and gives its generators other numbers in each iteration.
     - If a function adds results to an outside list, let it return them. Append them in the body.
+    - Epochs of `partial_fit` and steps of a simulation do need the earlier changes, so `--private` would give wrong
+      values. Run a loop over your parameters in parallel, with these steps inside it.
 
     Refused:
         %%remote --map
@@ -419,6 +422,9 @@ class Rule(Enum):
     """The workers get pickled copies of the inputs, and of the variables that the body reads. Locks, connections and
     many open files cannot be pickled. Loop over paths or names, and create the object in the body. To create it only
     once in each worker, use a [setup cell](setup.md).
+
+    A new generator or reader would begin again at its first item. So replace `next(reader)` in the body with a
+    variable of the `for` line, as in `for x, item in zip(xs, reader)`.
 
     Refused:
         %%remote --map

@@ -21,7 +21,7 @@ def advising_on_handles() -> Iterator[None]:
             raise
         advice = (
             "Open or create this object inside the loop. To do that only once in each worker, put %%remote --setup "
-            "above the cell that creates it."
+            "above the cell that creates it. But if each iteration takes its next item, read it in the `for` line."
         )
         if error._unsendable.kind == class_name(os.DirEntry):
             advice = "Loop over Path(folder).iterdir() instead of os.scandir(folder)."
