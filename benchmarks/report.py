@@ -50,6 +50,25 @@ The ratio shows how many times better RustRay is than the first system under "ot
 Below 1x, [RustRay loses](#where-rustray-loses). Each round measures both systems. A row shows the two values of
 the round with the median ratio, and the range of the ratios in all rounds. The last column is the version of RustRay.
 """
+HEAVY_LOOPS = """\
+## Loops with large variables or slow imports
+
+[heavy_loops.py](heavy_loops.py) runs each loop twice in a new kernel, with 2 workers. The first run includes their start.
+The table has the medians of three rounds with RustRay 0.12.0, on 2 cores. `Pool` is forked in the cell, so it copies nothing.
+
+| the loop reads | plain | first run | second run | `Pool` |
+| --- | ---: | ---: | ---: | ---: |
+| a dict of 300,000 records | 3.00 s | 4.67 s | 2.73 s | 1.68 s |
+| a graph with 300,000 edges | 2.33 s | 3.01 s | 2.33 s | 1.30 s |
+| 600,000 texts | 3.59 s | 2.93 s | 2.55 s | 1.89 s |
+| a fitted forest of 80 MB | 4.17 s | 4.55 s | 2.69 s | 2.20 s |
+| a network of 100 MB | 2.00 s | 4.07 s | 1.78 s | 3.16 s |
+| a function of Numba | 3.05 s | 2.54 s | 1.79 s | 1.59 s |
+| 500 groups of a table | 3.73 s | 4.07 s | 2.33 s | 2.11 s |
+
+Each worker loads its own copy of the variables, and checks that it stays unchanged. So 16 new workers need 42 s of CPU time and 4.3 GB
+for the records, where `Pool` needs 4.1 s and 0.5 GB. For the graph, they need 29 s and 3.7 GB, against 3.3 s and 0.7 GB.
+"""
 OLDER = """\
 ## Figures of versions before 0.10
 
@@ -289,7 +308,8 @@ def _is_recent(measured: Measured) -> bool:
 def results_page(results: Results) -> str:
     recent = [row for row in _measured(results, ROWS) if _is_recent(results[row.key])]
     older = [row for row in _measured(results, ROWS) if row not in recent]
-    parts = [INTRODUCTION, tables(results, recent), losses(results, recent, "## Where RustRay loses")]
+    parts = [INTRODUCTION, tables(results, recent), HEAVY_LOOPS]
+    parts.append(losses(results, recent, "## Where RustRay loses"))
     if older:
         parts += [
             OLDER,
