@@ -53,8 +53,9 @@ the round with the median ratio, and the range of the ratios in all rounds. The 
 HEAVY_LOOPS = """\
 ## Loops with large variables or slow imports
 
-[heavy_loops.py](heavy_loops.py) runs each loop twice in a new kernel, with 2 workers. The first run includes their start.
-The table has the medians of three rounds with RustRay 0.12.0, on 2 cores. `Pool` is forked in the cell, so it copies nothing.
+[heavy_loops.py](heavy_loops.py) runs each loop twice in a new kernel, with 2 workers. The first run includes their
+start. The table has the medians of three rounds with RustRay 0.12.0, on 2 cores. `Pool` is forked in the cell, so it
+copies nothing.
 
 | the loop reads | plain | first run | second run | `Pool` |
 | --- | ---: | ---: | ---: | ---: |
@@ -66,8 +67,9 @@ The table has the medians of three rounds with RustRay 0.12.0, on 2 cores. `Pool
 | a function of Numba | 3.05 s | 2.54 s | 1.79 s | 1.59 s |
 | 500 groups of a table | 3.73 s | 4.07 s | 2.33 s | 2.11 s |
 
-Each worker loads its own copy of the variables, and checks that it stays unchanged. So 16 new workers need 42 s of CPU time and 4.3 GB
-for the records, where `Pool` needs 4.1 s and 0.5 GB. For the graph, they need 29 s and 3.7 GB, against 3.3 s and 0.7 GB.
+Each worker loads its own copy of the variables, and checks that it stays unchanged. So 16 new workers need 42 s of
+CPU time and 4.3 GB for the records, where `Pool` needs 4.1 s and 0.5 GB. For the graph, they need 29 s and 3.7 GB,
+against 3.3 s and 0.7 GB.
 """
 OLDER = """\
 ## Figures of versions before 0.10
