@@ -29,7 +29,8 @@ def simulate(path, hangs):
         print("second", file=file)
 
 def wait_for(path):
-    while not os.path.exists(path):
+    # With `os.path.exists`, the iteration would depend on a missing file, and `--resume` would repeat it.
+    while ctypes.CDLL(None).access(path.encode(), os.F_OK) != 0:
         time.sleep(0.01)
 
 def execute(*statement):
