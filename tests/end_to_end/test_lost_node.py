@@ -9,7 +9,9 @@ from collections.abc import Iterator
 import pytest
 
 import rustray
+from rustray._base.wire.messages.queries import ListRuns
 from rustray._maps.saved.writing.segments import saved_addresses
+from rustray._runtime.client.session import current
 from rustray._storage.durable.runs import RunStore
 from rustray._ui.notebook.line_commands.run_list import RunList
 from rustray.errors import SessionError
@@ -101,9 +103,11 @@ def test_a_map_reaches_all_values_whichever_process_is_killed() -> None:
         assert not notebook.finish(cell).error
         cluster.add_node(1)
 
+        cell = start_map(notebook, "own")
         with rustray.init(cluster.address):
             (title,) = (node.title for node in rustray.status().nodes if node.name == own.name)
-        cell = start_map(notebook, "own")
+            # Only the head can name the lost node of a run. Its first report may come after its first saved values.
+            eventually(lambda: any(run.name == "own" for run in current().requests.query(ListRuns())))
         loss = f"node {title} ({own.name}) was lost"
         cluster.kill_node(own)
         error = notebook.finish(cell).error
