@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
+import sys
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -17,6 +19,7 @@ from rustray._maps.saved.writing import expendable, saver
 from rustray._storage.durable import record_file
 from rustray._storage.durable.runs import RunStore, read_all
 from rustray._ui.cli import main
+from rustray._ui.notebook.line_commands import run_list
 from rustray.errors import RustRayError
 from tests.support import Gate, eventually
 from tests.support.notes import notes_of
@@ -45,8 +48,7 @@ def test_attempts_replace_each_other_and_expire(store: Path) -> None:
         sweep(f"bytes({MB} + 1 // x)")
     assert megabytes() == [2, 0, 0]
     assert {path.stat().st_mode & 0o777 for path in store.rglob("*")} == {0o600, 0o700}
-    for path in store.rglob("*"):
-        os.utime(path, (0, 0))
+    make_old(store)
     rustray.map(abs, [1])
     assert not any(megabytes())
 
@@ -240,3 +242,76 @@ def test_the_command_lists_shows_and_clears(capsys: pytest.CaptureFixture[str]) 
         _ = failed.results
     assert printed("nightly", "--clear").startswith("Removed 2 saved runs")
     assert sweep("-1", resume=True) == [6, 3, -1]
+
+
+def make_old(store: Path) -> None:
+    for path in store.rglob("*"):
+        os.utime(path, (0, 0))
+
+
+def test_values_that_never_reached_their_program_do_not_expire(store: Path) -> None:
+    with pytest.raises(RustRayError, match="could not convert"):
+        rustray.map(float, ["1", "2", "x"], name="sweep")
+    make_old(store)
+    rustray.map(abs, [1])
+    assert rustray.runs("sweep")[0].results[:2] == [1.0, 2.0]
+
+
+def test_a_run_names_the_largest_unfinished_run_if_these_leave_no_room(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for name, count in ("small", 1), ("large", 2):
+        sweep(f"bytes({MB} + 1 // x)", [*range(1, count + 1), 0], name=name)
+    rustray.map(abs, [1])
+    assert "no room" not in capsys.readouterr().err
+    monkeypatch.setenv("RUSTRAY_RUNS_GIB", str(3 * MB / 2**30))
+    rustray.map(abs, [1])
+    note = capsys.readouterr().err
+    assert "no room" in note and "The largest is large" in note
+    assert f"rustray runs {rustray.runs('large')[0].id[:6]} --clear" in note
+
+
+def test_a_run_records_its_format_and_its_python(store: Path) -> None:
+    sweep("1 / x")
+    (state,) = [json.loads(file.read_text()) for file in store.glob("runs/*/*/state")]
+    assert (state["format"], state["python"]) == (2, "{}.{}".format(*sys.version_info))
+
+
+@pytest.mark.parametrize("content", [b"", b'{"run": ["ab', b"[]", b"\0" * 100, b"\xff", None])
+@pytest.mark.parametrize("has_first_state", [True, False])
+def test_a_damaged_run_is_listed_and_keeps_its_values(
+    store: Path,
+    content: bytes | None,
+    has_first_state: bool,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    sweep("1 / x", name="fits")
+    (state,) = store.glob("runs/*/*/state")
+    state.unlink() if content is None else state.write_bytes(content)
+    if not has_first_state:
+        state.with_name("first-state").unlink()
+    make_old(store)
+    monkeypatch.setattr(run_list, "current_or_none", lambda: None)  # the cluster still knows the run
+    (listed,) = rustray.runs()
+    assert (listed.name, listed.done) == ("fits" if has_first_state else "unreadable", 2)
+    assert listed.results.items()[:2] == [(1, 1.0), (2, 0.5)]
+    main(["runs"])
+    assert "damaged" in capsys.readouterr().out
+    sweep("1 / x", name="fits", resume=True)
+    assert f"{state} is damaged" in capsys.readouterr().err
+
+
+def test_a_run_of_a_newer_version_is_listed_and_left_alone(
+    store: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    sweep("1 / x", name="fits")
+    (state,) = store.glob("runs/*/*/state")
+    state.write_text('{"format": 99, "run": "anything"}')
+    make_old(store)
+    before = {file: file.read_bytes() for file in state.parent.iterdir()}
+    with pytest.raises(RustRayError, match="Upgrade RustRay"):
+        _ = rustray.runs("fits")[0].results
+    sweep("1 / (x or 1)", name="fits", resume=True)
+    assert "a newer version of RustRay" in capsys.readouterr().err
+    assert {file: file.read_bytes() for file in state.parent.iterdir()} == before

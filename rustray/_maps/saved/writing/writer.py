@@ -11,13 +11,23 @@ import time
 from collections.abc import Iterator
 
 from rustray._base import config
+from rustray._base.model.runs import ID_DIGITS
 from rustray._base.text import byte_size
+from rustray._base.wire.builds import PYTHON
 from rustray._maps.records import Layout
 from rustray._maps.saved.records import Destination
 from rustray._maps.tracker import RunTracker
 from rustray._storage.durable import record_file
 from rustray._storage.durable.record_file import FileRecord
-from rustray._storage.durable.runs import VALUES, ProcessIdentity, RunFolder, RunStore, SavedState, Signature
+from rustray._storage.durable.runs import (
+    FIRST_STATE,
+    VALUES,
+    ProcessIdentity,
+    RunFolder,
+    RunStore,
+    SavedState,
+    Signature,
+)
 
 STATE_EVERY_S = 2.0
 SMALL_BYTES = 256 << 10
@@ -83,12 +93,27 @@ class RunWriter:
             reason = f"{type(error).__name__}: {error}".rstrip(".")
             self.problem = self.problem or f"Further values are not saved for resume: {reason}."
 
+    @functools.cached_property
+    def lack_of_room(self) -> str:
+        """The note for the start of a run, if the results of unfinished runs leave no room for its values."""
+        with contextlib.suppress(OSError):  # most often, there is no folder yet
+            if blocking := self.store.blocking_runs():
+                largest = blocking[0].run
+                return (
+                    f"This run has no room to save its values, because unfinished runs fill the "
+                    f"{byte_size(self.store.limit)} of {config.RUNS_GIB.variable}. The largest is {largest.name} of "
+                    f"{largest.notebook}, with {byte_size(blocking[0].size)}. Resume it, or remove it: "
+                    f"{self._command} {largest.id[:ID_DIGITS]} --clear"
+                )
+        return ""
+
+    @property
+    def _command(self) -> str:
+        return "%rustray runs" if self._destination.notebook else "rustray runs"
+
     def _give_up(self, reason: str) -> None:
-        command = "rustray runs --clear"
-        if self._destination.notebook:
-            command = f"%{command}"
         self.problem = self.problem or (
-            f"Further values are not saved for resume, because {reason}. To remove old runs: {command}. "
+            f"Further values are not saved for resume, because {reason}. To remove old runs: {self._command} --clear. "
             f"To use another folder, set {config.DATA_DIR.variable}."
         )
 
@@ -139,9 +164,11 @@ class RunWriter:
                 signature=self.signature,
                 work_s=self.work_s,
                 is_pending=self._tracker.awaits_delivery and not run.is_active,
+                python=PYTHON,
             )
             if not self.exists:
                 self.folder.create()
+                self.folder.write_state(state, FIRST_STATE)
             self.folder.write_state(state)
             self._has_saved_failure = run.failed > 0
             self.exists = True

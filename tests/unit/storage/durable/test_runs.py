@@ -64,8 +64,15 @@ def test_a_part_of_the_disk_stays_free() -> None:
     assert cleanup(20, limit=10**6, disk=DiskSpace(total=1000, free=105)) == ([], ["old"], 35)
 
 
-def test_any_run_expires() -> None:
+def test_an_old_run_expires() -> None:
     assert cleanup(0, now=KEPT_S + 1.5) == (["failed"], [], 40)
+
+
+@pytest.mark.parametrize(("needed", "expired"), [(0, []), (20, ["quick"]), (60, [])])
+def test_an_only_copy_does_not_expire_and_only_quick_work_gives_way(needed: int, expired: list[str]) -> None:
+    saved = [RunSize("night", 1.0, 45, 0, only_copy_s=61), RunSize("quick", 2.0, 45, 0, only_copy_s=59)]
+    plan = plan_cleanup(saved, now=2 * KEPT_S, limit=100, disk=LARGE_DISK, needed=needed)
+    assert (plan.expired, plan.evicted) == (expired, [])
 
 
 def running(store: RunStore, owner: ProcessIdentity) -> RunFolder:
@@ -109,14 +116,14 @@ def test_a_lost_map_counts_what_is_on_the_disk(tmp_path: Path) -> None:
     assert (run.state, run.done, run.failed) == ("lost", 3, 1)
 
 
-def test_expiry_removes_damaged_runs_and_leaves_other_files(tmp_path: Path) -> None:
+def test_expiry_removes_damaged_runs_without_values_and_leaves_other_files(tmp_path: Path) -> None:
     store = RunStore(str(tmp_path), limit=1000)
     folder = running(store, ProcessIdentity.current())
     Path(folder.file(runs.STATE)).write_text("{")
     (tmp_path / "tensorboard" / "monday").mkdir(parents=True)
     for path in tmp_path.rglob("*"):
         os.utime(path, (0, 0))
-    assert folder.read() is None
+    assert folder.read().is_damaged
     store.expire()
     assert store.folders() == [] and (tmp_path / "tensorboard" / "monday").exists()
 
