@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import copyreg
 import functools
+import pkgutil
 import sys
 from collections.abc import Callable
-from types import ModuleType
+from operator import methodcaller
+from types import FunctionType, ModuleType
 from typing import Any
 
 from rustray._base.system.modules import imported
 from rustray._integrations import Reduced, class_name, package_of
-from rustray._integrations.cloudpickle import REDUCERS, is_pickled_by_name
+from rustray._integrations.cloudpickle import REDUCERS, is_pickled_by_name, module_with
 from rustray._integrations.registry import SETTINGS_CLASSES
 from rustray._pickling.serialization import modules
 from rustray.stable import stable_name
@@ -48,6 +50,26 @@ def reduce_exported_class(cls: type) -> Reduced | None:
     if _installed_variables(package).get(cls.__name__) is cls:
         return getattr, (sys.modules[package], cls.__name__)
     return None
+
+
+def is_compiled_callable(kind: type) -> bool:
+    """Return whether instances can be called, and do not get a `__module__` from their class."""
+    return "__call__" in vars(kind) and not isinstance(vars(kind).get("__module__"), str)
+
+
+def reduce_callable(function: Any) -> Reduced:
+    """Reduce a function that may have no `__module__`, such as `scipy.special.erf`.
+
+    pickle would search all modules for its name, and may find it in `__mp_main__`, which is the sender's notebook.
+    """
+    if type(function) is FunctionType:
+        reduced = function.__qualname__
+    else:
+        reduced = copyreg.dispatch_table.get(type(function), methodcaller("__reduce_ex__", 5))(function)
+    if isinstance(reduced, str) and getattr(function, "__module__", None) is None:
+        if module := module_with(function, reduced):
+            return pkgutil.resolve_name, (f"{module}:{reduced}",)
+    return reduced
 
 
 def reduce_settings(value: object) -> Reduced | None:
