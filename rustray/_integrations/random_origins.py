@@ -61,23 +61,21 @@ class SeedOrigins:
             return self._judge_python()
         if module == "numpy.random":
             return self._judge_numpy(sys.modules[module].get_bit_generator())
-        return Seeded.NO if has_system_seed(sys.modules[module].default_generator) else Seeded.YES
-
-    def may_overlook_seed(self, module: str) -> bool:
-        """Return whether a seed is plausible in spite of `Seeded.NO`.
-
-        A large seed of PyTorch looks like its own. Many draws before the first look hide a seed of `random`, but they
-        also move its position away from the start of a block.
-        """
-        if module == "random":
-            return not self._was_fresh
-        return module != "numpy.random"
+        torch = sys.modules[module]
+        return (
+            Seeded.NO
+            if has_system_seed(torch.default_generator) and not _has_cuda_seed(torch)
+            else Seeded.YES
+        )
 
     def _judge_python(self) -> Seeded:
         if (first := self._first_look) is not None:
             self._unseeded["random"] = None if _follows_short_seed(first) else first
             self._first_look = None
-        return Seeded.NO if self._follow("random", random.getstate()[1]) else Seeded.YES
+        if not self._follow("random", random.getstate()[1]):
+            return Seeded.YES
+        # Many draws before the first look hide a seed, but they also move the position away from the start of a block.
+        return Seeded.NO if self._was_fresh else Seeded.PERHAPS
 
     def _judge_numpy(self, bits: Any) -> Seeded:
         if not _has_system_entropy(bits):
@@ -121,6 +119,14 @@ def has_system_seed(generator: Any) -> bool:
     if kind.startswith("torch."):
         return bool(generator.initial_seed() > _LARGEST_TORCH_SEED)
     return _has_system_entropy(getattr(generator, "bit_generator", None))
+
+
+def _has_cuda_seed(torch: Any) -> bool:
+    """A large seed of the user looks like PyTorch's own. But `manual_seed` also passes it on to CUDA."""
+    if torch.cuda.is_initialized():
+        return bool(torch.cuda.initial_seed() == torch.initial_seed())
+    # Without this private name, the generator counts as seeded, which costs only hits of the cache.
+    return bool(getattr(getattr(torch.cuda, "_lazy_seed_tracker", None), "manual_seed_all_cb", True))
 
 
 def _has_system_entropy(bits: object) -> bool:

@@ -70,8 +70,10 @@ def _numpy_state(bits: Any) -> Any:
 
 
 def renew_c_seed() -> None:
-    """Seed `rand` of C, which begins with the same seed in each process. Code in Cython often uses it."""
-    ctypes.CDLL(None).srand(ctypes.c_uint(int.from_bytes(os.urandom(4))))
+    """Seed `rand`, `random` and `drand48` of C, which begin alike in each process. Compiled code often uses them."""
+    library = ctypes.CDLL(None)
+    for seed in library.srand, library.srandom, library.srand48:
+        seed(ctypes.c_ulong(int.from_bytes(os.urandom(4))))
 
 
 def renew_after_fork() -> None:

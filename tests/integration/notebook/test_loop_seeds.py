@@ -222,13 +222,14 @@ def test_a_loop_with_await_reports_that_it_does_not_repeat(notebook: Notebook) -
     assert "overlap" in drawn.card and len(set(drawn.values)) == 6 and drawn.next_numbers == start
 
 
-def test_new_workers_have_their_own_numbers_in_c(notebook: Notebook) -> None:
-    code = """
+@pytest.mark.parametrize("function", ["rand", "random", "lrand48"])
+def test_new_workers_have_their_own_numbers_in_c(notebook: Notebook, function: str) -> None:
+    code = f"""
 import ctypes, rustray
 @rustray.remote(max_calls=1)
 def draw():
-    return ctypes.CDLL(None).rand()
-len({rustray.get(draw.remote()) for _ in range(3)})
+    return ctypes.CDLL(None).{function}()
+len(set(rustray.get(draw.remote()) for _ in range(3)))
 """
     assert value_of(notebook, code) == 3
 

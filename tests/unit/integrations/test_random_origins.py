@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from pathlib import Path
 
 import numpy as np
 import pytest
 
 from rustray._integrations.random_origins import Seeded, SeedOrigins
+from tests.support.pickling import run_program
 
 
 @pytest.fixture(autouse=True)
@@ -47,13 +49,21 @@ def test_code_before_and_after_the_first_look(before: str, after: str, python: S
         assert origins.is_seeded("numpy.random") is numpy
 
 
-def test_the_seeds_that_the_verdict_may_overlook() -> None:
-    random.random()
-    origins = SeedOrigins()
-    random.randbytes(1000)
-    assert list(filter(origins.may_overlook_seed, ["random", "numpy.random", "torch"])) == ["torch"]
+@pytest.mark.slow
+def test_a_large_seed_of_pytorch(tmp_path: Path) -> None:
+    pytest.importorskip("torch")
+    program = """
+        import torch
+        from rustray._integrations.random_origins import Seeded, SeedOrigins
+        assert SeedOrigins().is_seeded("torch") is Seeded.NO
+        torch.manual_seed(2**50 + 1)
+        assert SeedOrigins().is_seeded("torch") is Seeded.YES
+    """
+    run_program(tmp_path, program)
 
+
+def test_many_draws_before_the_first_look_may_hide_a_seed() -> None:
     random.seed(0)
     random.randbytes(10**6)
     origins = SeedOrigins()
-    assert origins.is_seeded("random") is Seeded.NO and origins.may_overlook_seed("random")
+    assert origins.is_seeded("random") is Seeded.PERHAPS
