@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import copyreg
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 import torch
 
-from rustray._integrations import SMALL_BYTES, Reduced, Reducer
+from rustray._base.errors import UnsupportedError
+from rustray._integrations import SMALL_BYTES, Reduced, Reducer, set_attributes
 from rustray.stable import stable_name
 
 if TYPE_CHECKING:
@@ -40,11 +41,30 @@ def _reduce_optimizer(optimizer: torch.optim.Optimizer) -> Reduced:
 
 def _reduce_with_gradient(tensor: torch.Tensor) -> Reduced:
     """Reduce a tensor or parameter of PyTorch with its `grad`, which PyTorch's own pickle methods leave out."""
+    if not tensor.is_leaf:
+        return _without_graph, (tensor.detach(),), vars(tensor) or None, None, None, set_attributes
     is_tensor = type(tensor).__name__ == "Tensor"
     reduced = _reduce_tensor(tensor) if is_tensor else tensor.__reduce_ex__(5)
-    if not tensor.is_leaf or tensor.grad is None:
+    if tensor.grad is None:
         return reduced
     return _with_gradient, (*reduced[:2], tensor.grad)
+
+
+@stable_name("tensor_without_graph")
+def _without_graph(values: torch.Tensor) -> torch.Tensor:
+    """PyTorch's own pickle gives a leaf, which would silently end each gradient that reaches it."""
+    with torch.inference_mode(mode=False), torch.enable_grad():
+        tensor = (values.clone() if values.is_inference() else values).requires_grad_().clone()
+    assert tensor.grad_fn
+    tensor.grad_fn.register_prehook(_refuse_gradient)
+    return tensor
+
+
+def _refuse_gradient(_gradients: object) -> NoReturn:
+    raise UnsupportedError(
+        "backward() has reached a tensor that was computed in another process, and has arrived without its graph. "
+        "Call backward() where the tensor is computed, or remove %%remote. If it needs no gradient, use .detach()."
+    )
 
 
 @stable_name("tensor_with_gradient")
@@ -60,7 +80,6 @@ def _reduce_tensor(tensor: torch.Tensor) -> Reduced:
     plain = (
         tensor.device.type == "cpu"
         and tensor.layout is torch.strided
-        and tensor.is_leaf
         and not (
             tensor.__dict__ or tensor.is_quantized or tensor.is_nested or tensor.is_conj() or tensor.is_neg()
         )

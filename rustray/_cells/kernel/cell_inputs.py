@@ -9,8 +9,9 @@ from types import ModuleType
 from typing import TYPE_CHECKING
 
 from rustray._base.model.atoms import ATOMS
-from rustray._cells.cell_input import CellInput
+from rustray._cells.cell_input import SET_ORDERS, CellInput
 from rustray._cells.code.cell_source import CellCode
+from rustray._cells.code.set_orders import orders_in
 from rustray._cells.kernel.arrival import fetch_needed, user_variables
 from rustray._cells.kernel.waiting import WaitingGroup, waiting_table
 from rustray._cells.variables.sharing import to_check
@@ -39,6 +40,13 @@ def for_plain_cell(shell: InteractiveShell, code: CellCode, cell: CellInput) -> 
         name: value for name, value in _aliases(shell, cell).items() if name not in cell.wanted
     }
     cell.shared = to_check(cell.variables, shell.user_ns)
+    _add_orders(shell, code, cell)
+
+
+def _add_orders(shell: InteractiveShell, code: CellCode, cell: CellInput) -> None:
+    orders = orders_in(code, shell.user_ns)
+    if orders := {name: orders[name] for name in orders if not (cell.loop and name in cell.loop.own)}:
+        cell.variables[SET_ORDERS] = orders
 
 
 def _aliases(shell: InteractiveShell, cell: CellInput) -> dict[str, object]:
@@ -72,6 +80,7 @@ def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput, of_inputs:
     }:
         fetch_needed(shell, with_generators)
     _collect(shell, cell, reads, mentions, _waiting(shell, code, mentions, own), hidden=own)
+    _add_orders(shell, code, cell)
 
 
 def names_in_inputs(inputs: Iterable[object], depth: int = 3) -> set[str]:

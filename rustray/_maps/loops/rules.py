@@ -185,6 +185,7 @@ class Rule(Enum):
     and make the object `--private`.
 
     For the same reason, a generator cannot see how an iteration has changed its input. Move those lines into the loop.
+    A reader from a setup cell would begin again in each worker. Read its records in the `for` line.
 
     Refused:
         %%remote --map
@@ -377,6 +378,8 @@ class Rule(Enum):
     [ordered line](loops.md#ordered-lines) runs in the notebook, so it does not have those that its iteration has set.
     Use whole paths, and make settings above the loop. Draw random numbers into a variable, above the first ordered
     line.
+
+    The order of a set belongs to its process too. To build a list from a set of the notebook, write `sorted(words)`.
 
     Refused:
         %%remote --map

@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from rustray._pickling.serialization import deserialize, serialize
-from rustray.errors import DeserializationError, SerializationError
+from rustray.errors import DeserializationError, SerializationError, UnsupportedError
 from tests.support import in_own_process
 
 
@@ -134,3 +134,18 @@ def test_the_pages_of_a_pdf_are_an_open_file(tmp_path: Path) -> None:
         with pytest.raises(SerializationError, match="a PdfPages is an open file"):
             serialize(pages)
         pages.savefig(deserialize(*serialize(Figure())[:2]))
+
+
+@pytest.mark.slow
+def test_a_gradient_that_reaches_a_tensor_without_its_graph() -> None:
+    torch = pytest.importorskip("torch")
+    weight = torch.tensor(1.0, requires_grad=True)
+    packed = serialize(weight * 2)
+    for mode in torch.enable_grad, torch.no_grad, torch.inference_mode:
+        with mode():
+            arrived = deserialize(packed.pickle, packed.buffers)
+        assert arrived.item() == 2 and arrived.requires_grad
+        assert torch.autograd.grad(arrived * 3, arrived) == (3,)
+        (arrived.detach() * weight).backward()
+        with pytest.raises(UnsupportedError, match="without its graph"):
+            (arrived + weight).backward()

@@ -19,7 +19,6 @@ from rustray._base.system.modules import imported
 from rustray._base.text import counted, quoted
 from rustray._cells.kernel.replays import PendingWrites
 from rustray._loops.compiler import guesses
-from rustray._loops.compiler.notes import note_lost_gradient
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
 from rustray._loops.kernel.notes.slow_lines import LineTimes, ordered_lines, watching
@@ -403,7 +402,6 @@ class Replay(RunWrites):
             rows.state.note(note)
         self._attempt = None
         self.originals.close(rows.state)
-        note_lost_gradient(space, written=self.plan.results, read=self.plan.read)
 
     @contextlib.contextmanager
     def _changing_inputs(self, state: MapState, space: dict[str, Any]) -> Iterator[None]:

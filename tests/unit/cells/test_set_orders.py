@@ -1,0 +1,73 @@
+"""Which sets of the notebook must have the same order in a worker."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rustray._cells.code.cell_source import read_cell
+from rustray._cells.code.set_orders import orders_in
+
+NOTEBOOK = """
+words, numbers, names, single = {"a", "b"}, {1, 2}, ["a", "b"], {"a"}
+def of_global():
+    return [len(word) for word in words]
+def of_argument(text, items):
+    return [text.count(item) for item in items]
+def of_local():
+    words = ["c"]
+    return list(words)
+class Model:
+    def predict(self):
+        for word in words:
+            yield word
+model = Model()
+"""
+
+
+def ordered(cell: str, folder: Path) -> list[str]:
+    file = folder / "cell.py"
+    file.write_text(NOTEBOOK)
+    space: dict[str, Any] = {"__name__": "__main__"}
+    exec(compile(NOTEBOOK, file, "exec"), space)
+    return list(orders_in(read_cell(cell, "cell"), space))
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "[text.count(word) for word in words]",
+        "{word: k for k, word in enumerate(words)}",
+        "' '.join(words)",
+        "np.array(list(words))",
+        "[*words]",
+        "for word in tqdm(words): out.append(word)",
+        "of_global()",
+        "of_argument('ab', words)",
+        "model.predict()",
+    ],
+)
+def test_a_sequence_needs_the_order(cell: str, tmp_path: Path) -> None:
+    assert ordered(cell, tmp_path) == ["words"]
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "for word in sorted(words): out.append(word)",
+        "[word for word in names if word in words]",
+        "[n for n in numbers], list(single)",
+        "any(word in text for word in words)",
+        "np.mean([len(word) for word in list(words)])",
+        "{word.upper() for word in words}, {word: len(word) for word in tqdm(words)}",
+        "for word in list(words): total += len(word)",
+        "for word in words: found[word].append(1)",
+        "df[df.word.isin(list(words))]",
+        "of_local(), of_argument(words, names)",
+        "words = ['c']\nlist(words)",
+    ],
+)
+def test_other_code_does_not(cell: str, tmp_path: Path) -> None:
+    assert ordered(cell, tmp_path) == []
