@@ -99,7 +99,7 @@ def state_of(generator: Any) -> object:
         case "random", _:
             return generator.getstate()
         case "torch", _:
-            return generator.get_state().tolist()
+            return dump_state(generator)
         case _, "RandomState":
             return pickle.dumps(generator.get_state(legacy=False))
     return pickle.dumps(generator.bit_generator.state), getattr(_sequence(generator), "n_children_spawned", 0)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import argparse
-import itertools
+import functools
 import pickle
+import random
 import types
 from collections.abc import Iterator
 from typing import Any
@@ -101,24 +102,58 @@ def test_maps_over_iterators_at_the_same_time_draw_other_numbers(tmp_path: Any) 
     assert len({*maps[0], *maps[1]}) == 6
 
 
-def test_a_generator_in_several_inputs_is_reported() -> None:
-    def draw(_x: int, rng: Any) -> Any:
-        return rng.random()
-
-    rng = np.random.default_rng(1)
-    (note,) = progress.sentences(rustray.map(draw, range(3), itertools.repeat(rng))._state)
-    assert "draw the same numbers" in note
-    assert not progress.sentences(rustray.map(draw, range(3), rng.spawn(3))._state)
+def draw(_x: int, rng: Any) -> Any:
+    return rng.random()
 
 
-def test_methods_of_inputs_get_their_own_random_numbers_or_a_warning() -> None:
+@pytest.mark.parametrize("create", [np.random.default_rng, np.random.RandomState, random.Random])
+def test_a_generator_that_is_passed_again_gets_a_new_stream(create: Any) -> None:
+    task = rustray.remote(draw)
+
+    def by_tasks(generators: list[Any]) -> list[float]:
+        return rustray.get([task.remote(0, rng) for rng in generators])
+
+    def by_map(generators: list[Any], **options: Any) -> list[float]:
+        return list(rustray.map(draw, [0] * 4, generators, **options))
+
+    first = create(1).random()
+    for numbers_of in by_tasks, by_map, functools.partial(by_map, cache=True):
+        numbers = numbers_of([create(1)] * 4)
+        assert numbers[0] == first and len(set(numbers)) == 4
+        assert numbers_of([create(1)] * 4) == numbers
+        assert numbers_of([create(1) for _ in range(4)]) == [first] * 4
+
+
+def test_the_generator_of_an_estimator_is_a_parameter() -> None:
+    from sklearn.dummy import DummyClassifier
+
+    model = DummyClassifier(random_state=np.random.RandomState(0))
+    task = rustray.remote(lambda model: model.random_state.rand())
+    assert len(set(rustray.get([task.remote(model) for _ in range(3)]))) == 1
+
+
+def test_a_shared_sampler_raises() -> None:
+    from scipy.stats import qmc
+
+    sobol = qmc.Sobol(1, seed=0)
+    with pytest.raises(rustray.errors.MapError, match="share one Sobol"):
+        rustray.map(lambda _x: sobol.random(1), range(2))
+    task = rustray.remote(lambda sampler: sampler.random(1).item())
+    first = rustray.get(task.remote(sobol))
+    with pytest.raises(rustray.errors.UnsupportedError, match="share one Sobol"):
+        rustray.get(task.remote(sobol))
+    points = rustray.map(lambda x: sobol.reset().fast_forward(x).random(1).item(), [1, 2, 3])
+    assert [first, *points] == sobol.random(4).ravel().tolist()
+
+
+def test_methods_of_inputs_get_their_own_random_numbers() -> None:
     program = run(
         "import random\nrng = random.Random(1)\nclass Walk:\n    def step(self): return rng.random()\n"
         "def known(walk): return Walk.step(walk)\ndef unknown(walk): return walk.step()"
     )
     walks = [program["Walk"]() for _ in range(5)]
     assert len(set(rustray.map(program["known"], walks))) == 5
-    assert "draw the same numbers" in progress.sentences(rustray.map(program["unknown"], walks)._state)[0]
+    assert len(set(rustray.map(program["unknown"], walks))) == 5
 
 
 def test_a_failure_in_compiled_code_names_the_line_of_the_user() -> None:
