@@ -300,5 +300,5 @@ def test_a_private_input_stays_as_it_is() -> None:
 def test_equal_members_of_a_set_are_not_guessed() -> None:
     with pytest.raises(SerializationError, match="Use a list in place of the set"):
         LocalNotebook(SETUP + "twins = {Market(), Market()}").run_loop(
-            "for n in 1, 2: out.append(list(twins)[0])"
+            "for n in 1, 2: out.append(max(twins, key=id))"
         )
