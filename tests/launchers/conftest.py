@@ -58,6 +58,12 @@ def slurm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     configuration = (HERE / "slurm.conf").read_text()
     settings = {"folder": folder, "host": socket.gethostname().partition(".")[0], "ports": free_ports(3)}
     (folder / "slurm.conf").write_text(configuration.format(**settings))
+    # Slurm needs only a device file to hand out a GPU.
+    (folder / "gres.conf").write_text(
+        "Name=gpu Type=a100 File=/dev/zero\nName=gpu Type=a100 File=/dev/full\n"
+    )
+    (folder / "prolog").write_text(f"#!/bin/sh\n[ ! -e {folder}/prolog-fails ]\n")
+    (folder / "prolog").chmod(0o755)
     previous = os.environ.get("SLURM_CONF")
     os.environ["SLURM_CONF"] = str(folder / "slurm.conf")
     try:

@@ -289,18 +289,18 @@ def test_a_cancelled_job_uses_up_no_retry(
 
 
 def test_stop_cancels_only_the_jobs_of_a_killed_cluster(cluster: Cluster) -> None:
-    cluster.scale(2, on="slurm", arguments=["--hold"])
+    cluster.scale(1, on="slurm", arguments=["--hold"])
     for pid in [*eventually(launcher_processes), *(process.pid for process in cluster.processes)]:
         os.kill(pid, signal.SIGKILL)
     eventually(lambda: not cluster.processes and not launcher_processes())
-    own, reused = sorted(subprocess.check_output(["squeue", "--noheader", "--format=%i"], text=True).split())
-    subprocess.run(["scontrol", "update", f"JobId={reused}", "JobName=another-job-with-this-id"], check=True)
+    own = subprocess.check_output(["squeue", "--noheader", "--format=%i %j"], text=True).split()
+    other = subprocess.check_output(["sbatch", "--parsable", "--hold", f"--job-name={own[1]}", "--wrap=true"])
     assert (
         rustray_command("stop", "work")
-        == f"Cancelled the Slurm jobs that the cluster 'work' had left: {own}.\n"
+        == f"Cancelled the Slurm jobs that the cluster 'work' had left: {own[0]}.\n"
     )
     assert jobs() == ["PENDING"]
-    subprocess.run(["scancel", reused], check=True)
+    subprocess.run(["scancel", other.strip()], check=True)
 
 
 def test_a_task_that_is_larger_than_a_job_names_the_option(cluster: Cluster) -> None:

@@ -36,6 +36,24 @@ def test_hosts_become_nodes(cluster: Cluster, sshd: list[str], tmp_path: Path) -
     eventually(lambda: not registry.processes())
 
 
+def test_a_remote_command_of_the_user_does_not_matter(cluster: Cluster, sshd: list[str]) -> None:
+    cluster.scale(1, on="ssh:127.0.0.1", arguments=[*sshd, "-oRemoteCommand=tmux", "-oRequestTTY=force"])
+    assert len(launched()) == 1
+
+
+def test_a_failed_setup_raises(
+    cluster: Cluster, sshd: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    (tmp_path / "rustray").mkdir()
+    (tmp_path / "rustray/config.toml").write_text(
+        '[launchers.lab]\non = "ssh:127.0.0.1"\nsetup = "cd /missing"\n'
+    )
+    with pytest.raises(ClusterStartError, match=r"/missing.*\nThe setup of the launcher has failed"):
+        cluster.scale(1, on="lab", arguments=sshd)
+    assert not launched()
+
+
 def test_errors_name_the_host(cluster: Cluster, sshd: list[str]) -> None:
     with pytest.raises(ClusterStartError, match=r"127\.0\.0\.2: ssh failed"):
         cluster.scale(1, on="ssh:127.0.0.2", arguments=sshd)

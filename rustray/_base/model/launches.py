@@ -138,6 +138,8 @@ class Launch(NamedTuple):
         Why the latest jobs have ended unexpectedly, in words, by their id.
     given_up
         The ids of the jobs that were released because they had too little time left, since the launcher was last idle.
+    gives_up
+        Whether the work that waits for its nodes must fail now, because of `problem`.
     """
 
     on: str
@@ -151,6 +153,7 @@ class Launch(NamedTuple):
     kind: str = "slurm"
     ended: dict[str, str] = {}
     given_up: tuple[str, ...] = ()
+    gives_up: bool = False
 
     @property
     def has_gpus(self) -> bool:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import socket
 from collections import Counter
 from os import environ
 
 TIMES_VARIABLE = "RUSTRAY_JOB_TIMES"
-"""The start and the end of a job that RustRay has submitted, in seconds since the epoch. The job script sets it."""
+"""In a job that RustRay has submitted, a file with lines "START END" in seconds since the epoch. The last one holds."""
 INTERACTIVE_STEP = "4294967290"
 """The id of the shell of `salloc`. It is a step of Slurm, but it stands for the whole job."""
 
@@ -57,10 +58,18 @@ def own_machines() -> int:
     return int(environ.get("SLURM_JOB_NUM_NODES", 0)) or len(hosts())
 
 
+@functools.cache
 def times() -> tuple[int, int] | None:
-    """Return the start and the end of the job that RustRay has submitted. None if the job has no known end."""
-    start, _space, end = environ.get(TIMES_VARIABLE, "").partition(" ")
-    return (int(start), int(end)) if start.isdigit() and end.isdigit() else None
+    """Return the start and the end of the job that RustRay has submitted. None if the job has no known end.
+
+    The file is on a network file system. So it is read again only after `times.cache_clear()`.
+    """
+    try:
+        with open(environ.get(TIMES_VARIABLE, "")) as file:
+            start, end = file.read().split("\n")[-2].split()  # the job may be writing a further line
+        return int(start), int(end)
+    except (OSError, ValueError, IndexError):
+        return None
 
 
 def slurm_job() -> str:
@@ -70,10 +79,7 @@ def slurm_job() -> str:
 
 def end_time() -> int | None:
     """Return when the Slurm job of this process ends, in seconds since the epoch. None if there is no known end."""
-    if TIMES_VARIABLE in environ:
-        end = environ[TIMES_VARIABLE].partition(" ")[2]
-    else:
-        end = environ.get("SLURM_JOB_END_TIME", "")  # Slurm 23.02 and newer set it
-    if end.isdigit():
-        return int(end)
-    return None
+    if known := times():
+        return known[1]
+    end = environ.get("SLURM_JOB_END_TIME", "")  # Slurm 23.02 and newer set it
+    return int(end) if end.isdigit() else None

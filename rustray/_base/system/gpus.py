@@ -8,6 +8,10 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+CUDA_VARIABLE = "CUDA_VISIBLE_DEVICES"
+ROCR_VARIABLE = "ROCR_VISIBLE_DEVICES"
+DEVICE_VARIABLES = CUDA_VARIABLE, ROCR_VARIABLE, "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"
+
 
 @contextlib.contextmanager
 def nvml() -> Iterator[Any]:

@@ -28,6 +28,8 @@ RELEASE_PAUSE_S = 60.0
 MIN_PAUSE_S = 10.0
 MAX_PAUSE_S = 300.0
 """Pauses in seconds after a node that failed to start. Each failure doubles the pause."""
+MAX_FAILURES = 3
+"""After this many failed starts in a row that need a repair, the waiting work fails."""
 _EPSILON = 1e-6
 
 
@@ -107,6 +109,8 @@ class Autoscaler:
         self._started = 0  # nodes that the latest step has started
         self._drain_at = 0.0  # no node is released before this time
         self._pause = 0.0
+        self.failures = 0
+        """How often in a row nodes have ended before they joined. Nodes that end in the same step count once."""
         self.retry_at = 0.0
         """No node is started before this time."""
         self.outdated: set[str] = set()
@@ -145,6 +149,7 @@ class Autoscaler:
         self._measure(nodes)
         failed = self._track(nodes)
         if failed:
+            self.failures += 1
             self.on_failure(now)
         active = [node for node in nodes if not node.draining and node.id not in self._draining]
         if not waiting:
@@ -199,6 +204,7 @@ class Autoscaler:
         for node in nodes:
             if node.leases is not None and not self._joined.get(node.id):
                 self._pause = 0.0
+                self.failures = 0
             self._joined[node.id] = self._joined.get(node.id, False) or node.leases is not None
         return failed
 

@@ -1,4 +1,4 @@
-"""Reads the size, the cluster and the name of a Slurm job from the options of sbatch."""
+"""Reads the size and the cluster of a Slurm job from the options of sbatch."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ _OPTIONS = (
     ("--mem-per-gpu",),
     ("--exclusive",),
     ("--clusters", "--cluster", "-M"),
-    ("--job-name", "-J"),
 )
 _UNITS = {"K": 1 << 10, "": 1 << 20, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 
@@ -51,10 +50,6 @@ def requested_clusters(arguments: Sequence[str]) -> str:
     """Return the Slurm clusters to which `sbatch` would submit such a job, or "" for the default cluster."""
     from_variables = os.environ.get("SLURM_CLUSTERS") or os.environ.get("SBATCH_CLUSTERS", "")
     return str(_read(arguments).clusters or from_variables)
-
-
-def requested_name(arguments: Sequence[str]) -> str:
-    return str(_read(arguments).job_name)
 
 
 def _read(arguments: Sequence[str]) -> argparse.Namespace:

@@ -46,12 +46,13 @@ from rustray._base.wire.security import (
     split_address,
 )
 from rustray._cluster.deploy import processes, registry
-from rustray._cluster.deploy.autoscaler import Autoscaler, Share, share
+from rustray._cluster.deploy.autoscaler import MAX_FAILURES, Autoscaler, Share, share
 from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, Ssh
 from rustray._cluster.deploy.registry import Process
 from rustray._cluster.deploy.slurm import Slurm, cancel_left_jobs
 from rustray._integrations.vscode import start_lasting_process
+from rustray._runtime.client.process_context import working_directory
 
 T = TypeVar("T")
 _Joined = Callable[[Launcher], Mapping[str, NodeRow]]
@@ -70,12 +71,14 @@ class _Wanted(NamedTuple):
     """What the user has requested for a place. `settings.json` has one for each place.
 
     `node_idle` is described at `LaunchTarget`. None stands for the value in the configuration.
+    `folder` is the user's working directory, to which the paths in `arguments` are relative.
     """
 
     minimum: int
     maximum: int
     arguments: list[str]
     node_idle: float | None = None
+    folder: str = "/"
 
 
 def scale(
@@ -136,7 +139,7 @@ def scale(
             raise
         if node_idle is None and on in settings:
             node_idle = settings[on].node_idle
-        settings[on] = _Wanted(minimum, maximum, arguments, node_idle)
+        settings[on] = _Wanted(minimum, maximum, arguments, node_idle, working_directory())
         _write(folder, "settings.json", settings)
         _start_process(name, folder, group)
         on_failure.pop_all()
@@ -191,12 +194,14 @@ def _write_secrets(cluster_id: str, group: Sequence[Process]) -> None:
 
 
 def _remove_secrets(cluster_id: str) -> None:
-    """Remove the token and the certificates. The logs of the nodes stay."""
+    """Remove the token, the certificates and the time limits of jobs. The logs of the nodes stay."""
     folder = _secrets(cluster_id)
     with contextlib.suppress(OSError):
         os.remove(os.path.join(folder, "token"))
     shutil.rmtree(os.path.join(folder, "tls"), ignore_errors=True)
     with contextlib.suppress(OSError):
+        for path in Path(folder).glob("*.times"):
+            path.unlink()
         os.rmdir(folder)
 
 
@@ -246,7 +251,7 @@ def cancel_orphaned_jobs(name: str | None = None) -> list[str]:
         title = cluster_id.rpartition("-")[0]
         if name not in (None, title) or cluster_id in running or _has_process(folder):
             continue
-        left = cancel_left_jobs(cluster_id, str(path))
+        left = cancel_left_jobs(str(path))
         if left is None:
             continue
         if left.cancelled:
@@ -468,6 +473,8 @@ class _ScaledPlace:
         self.nodes: list[LaunchedNode] = []
         self._arguments: Sequence[str] | None = None
         self.problem = ""
+        self._gives_up = False
+        self._folder = "/"
 
     def configure(self, settings: _Wanted, create: Callable[[Sequence[str]], Launcher]) -> None:
         if settings.arguments != self._arguments:
@@ -479,6 +486,7 @@ class _ScaledPlace:
             )
             if not self.launcher.hosts:
                 self.autoscaler.outdated = {node.id for node in self.nodes}
+        self._folder = settings.folder
         self.autoscaler.minimum = settings.minimum
         self.autoscaler.maximum = settings.maximum
         node_idle = self.launcher.node_idle if settings.node_idle is None else settings.node_idle
@@ -496,6 +504,9 @@ class _ScaledPlace:
 
     def step(self, joined: _Joined, work: Share) -> None:
         now = time.monotonic()
+        self._gives_up = False  # later work gets another attempt
+        with contextlib.suppress(OSError):  # the user has deleted the folder
+            os.chdir(self._folder)
         try:
             if now >= self.autoscaler.retry_at and all(node.leases is not None for node in self.nodes):
                 self.problem = "" if len(self.nodes) >= self.autoscaler.minimum else self.problem
@@ -503,6 +514,7 @@ class _ScaledPlace:
             if changes.failed:
                 ended = f"{counted(changes.failed, 'node')} ended before joining the cluster"
                 self._report(". ".join([ended, *self.launcher.explain_failure()]))
+                self._gives_up = self.autoscaler.failures >= MAX_FAILURES and self.launcher.needs_repair()
             if changes.start:
                 log.info("starting %d nodes", changes.start)
                 try:
@@ -525,7 +537,7 @@ class _ScaledPlace:
         launch = Launch(
             on, self.nodes, self.problem, kind=self.launcher.kind, ended=self.launcher.end_reasons()
         )
-        return self.autoscaler.describe(launch)
+        return self.autoscaler.describe(launch._replace(gives_up=self._gives_up))
 
     def _report(self, problem: str) -> None:
         log.warning("%s", problem)

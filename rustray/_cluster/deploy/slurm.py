@@ -22,9 +22,9 @@ from rustray._base.system.batch_jobs import TIMES_VARIABLE
 from rustray._base.system.files import write_private
 from rustray._base.system.processes import Machine, this_machine
 from rustray._base.wire.security import split_address
-from rustray._cluster.deploy import slurm_jobs
-from rustray._cluster.deploy.job_size import requested_clusters, requested_name, requested_size
-from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, joined_node, run
+from rustray._cluster.deploy import scripts, slurm_jobs
+from rustray._cluster.deploy.job_size import requested_clusters, requested_size
+from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, joined_node, label, run
 from rustray._cluster.deploy.slurm_jobs import QueueRow, SlurmJob, SlurmJobs
 
 CLUSTERS_VARIABLE = "SLURM_CLUSTERS"
@@ -33,21 +33,8 @@ _COLUMNS = "%i|%T|%C|%D|%S|%r"
 """The format of `squeue` that `_read_rows` expects."""
 DRAIN_SIGNAL_S = 90
 """A Slurm job drains its node this many seconds before its time limit."""
-SRUN = (
-    "srun --nodes=$SLURM_JOB_NUM_NODES --ntasks=$SLURM_JOB_NUM_NODES --ntasks-per-node=1 --whole --overlap "
-    "--cpu-bind=none --kill-on-bad-exit=0 --wait=0 --mpi=none --export=ALL"
-)
-"""A shell command that runs its arguments once on each machine of a job, with all of the job's CPUs there. Other steps
-of the job can run at the same time, and the end of one node does not end the others."""
-_ON_EACH_MACHINE = f"""\
-# srun would pass USR1 to all processes, and kill the workers. So the signal is sent as a line of input.
-coproc {SRUN} \\
-    sh -c 'exec 3<&0; (read line <&3 && kill -USR1 $$) >/dev/null 2>&1 & exec "$@"' sh "$@" >&2
-step=$!
-trap 'echo >&"${{COPROC[1]}}"' USR1
-while kill -0 $step 2>/dev/null; do wait $step; done
-"""
-"""The end of the script of a job with several machines. "$@" is the command of a node."""
+LAST_LINES = 5
+"""An error shows this many lines of the log of a failed job."""
 
 REASONS = {
     "Resources": "waiting for free machines",
@@ -55,6 +42,7 @@ REASONS = {
     "Dependency": "waiting for another job",
     "BeginTime": "its start time is in the future",
     "JobHeldUser": "held by you. Release it with: scontrol release",
+    "job requeued in held state": "held by you or an administrator. Release it with: scontrol release",
     "JobHeldAdmin": "held by an administrator",
     "PartitionTimeLimit": "its time limit is longer than the partition allows",
     "PartitionNodeLimit": "it needs more machines than the partition allows",
@@ -80,12 +68,12 @@ def reason_text(reason: str) -> str:
     return "" if name == "None" else reason
 
 
-def _last_line(path: str) -> str:
-    """Return the last line of a log, or "" if there is none."""
+def _last_lines(path: str, count: int = 1) -> str:
+    """Return the last lines of a log, or "" if there are none."""
     try:
         with open(path, "rb") as file:
-            file.seek(max(0, os.path.getsize(path) - 1000))
-            return file.read().decode(errors="replace").strip().rpartition("\n")[2]
+            file.seek(max(0, os.path.getsize(path) - 2000))
+            return "\n".join(file.read().decode(errors="replace").strip().splitlines()[-count:])
     except OSError:
         return ""
 
@@ -114,12 +102,12 @@ def _call(program: str, cluster: str, *arguments: str) -> str:
     return run([program, *options, *arguments])
 
 
-def _query(cluster: str, jobs: Sequence[SlurmJob], *filters: str) -> dict[str, QueueRow]:
-    """Return the rows of those jobs that Slurm still knows, and that pass the filters. Raises ClusterStartError."""
+def _query(cluster: str, jobs: Sequence[SlurmJob]) -> dict[str, QueueRow]:
+    """Return the rows of those jobs that Slurm still knows. Raises ClusterStartError."""
     # With --user, the controller does not send the jobs of all other users.
     selection = [f"--user={os.getuid()}", f"--jobs={','.join(job.id for job in jobs)}", "--states=all"]
     try:
-        output = _call("squeue", cluster, "--noheader", *selection, *filters, f"--format={_COLUMNS}")
+        output = _call("squeue", cluster, "--noheader", *selection, f"--format={_COLUMNS}")
     except ClusterStartError as error:
         if "Invalid job id" in str(error):  # the answer for a single job that Slurm has forgotten
             return {}
@@ -127,8 +115,21 @@ def _query(cluster: str, jobs: Sequence[SlurmJob], *filters: str) -> dict[str, Q
     return _read_rows(output)
 
 
-def _job_name(cluster_id: str, launcher: str) -> str:
-    return f"rustray-{cluster_id}-{launcher}"
+def _find_marked(known: SlurmJobs) -> list[SlurmJob]:
+    """Return the unfinished jobs that have the mark of this cluster. Raises ClusterStartError."""
+    jobs = []
+    selection = f"--user={os.getuid()}", "--all", "--states=PENDING,CONFIGURING,RUNNING,SUSPENDED"
+    for cluster in known.clusters:
+        output = _call("squeue", cluster, "--noheader", *selection, "--format=%i|%o")
+        rows = re.findall(rf"^ *(\d+)[^|\n]*\|{re.escape(known.mark)}(\S+)", output, re.MULTILINE)
+        jobs += [SlurmJob(launcher, job, cluster) for job, launcher in rows]
+    return jobs
+
+
+def _cancel(known: SlurmJobs, jobs: Sequence[SlurmJob]) -> None:
+    for cluster, group in slurm_jobs.by_cluster(jobs).items():
+        _call("scancel", cluster, *(job.id for job in group))
+        known.remove(group)
 
 
 class LeftJobs(NamedTuple):
@@ -139,10 +140,10 @@ class LeftJobs(NamedTuple):
     problem: str
 
 
-def cancel_left_jobs(cluster_id: str, jobs_file: str) -> LeftJobs | None:
+def cancel_left_jobs(jobs_file: str) -> LeftJobs | None:
     """Cancel the jobs of a cluster that has no head on this machine. Return None if it may have one elsewhere.
 
-    Slurm uses an id again after its counter has wrapped or was reset. So a job must also have this cluster's name.
+    Slurm uses an id again after its counter has wrapped or was reset. So a job is found by the cluster's mark.
     """
     try:
         known = msgspec.json.decode(Path(jobs_file).read_bytes(), type=SlurmJobs)
@@ -151,19 +152,12 @@ def cancel_left_jobs(cluster_id: str, jobs_file: str) -> LeftJobs | None:
     here = this_machine()
     if known.machine is None or not (known.machine == here or Machine(*known.machine).was_rebooted(here)):
         return None  # login nodes can share the runtime folder
-    left = LeftJobs([], [], "")
-    for cluster, jobs in slurm_jobs.by_cluster(known.jobs).items():
-        names = sorted({job.name or _job_name(cluster_id, job.launcher) for job in jobs})
-        try:
-            rows = _query(cluster, jobs, f"--name={','.join(names)}")
-            ids = [job.id for job in jobs if job.id in rows and rows[job.id].state not in slurm_jobs.ENDED]
-            if ids:
-                _call("scancel", cluster, *ids)
-            left.cancelled.extend(ids)
-        except ClusterStartError as error:
-            left.unconfirmed.extend(job.id for job in jobs)
-            left = left._replace(problem=str(error))
-    return left
+    try:
+        jobs = _find_marked(known)
+        _cancel(known, jobs)
+    except ClusterStartError as error:
+        return LeftJobs([], [job.id for job in known.jobs], str(error))
+    return LeftJobs([job.id for job in jobs], [], "")
 
 
 class Slurm(Launcher):
@@ -178,6 +172,11 @@ class Slurm(Launcher):
         super().__init__(target, membership)
         self._jobs_file = jobs_file
         self.labels = {LAUNCHER_LABEL: target.name}
+        # The path of the script marks the jobs. Options of the user could replace a name or a comment.
+        self._mark = f"{os.path.dirname(jobs_file)}/{label(min(membership.heads))}_"
+        self._script_file = self._mark + target.name
+        self._may_have_lost_jobs = False
+        self._hold = ""  # why Slurm has held a job since the last submission
 
     @contextlib.contextmanager
     def _editing(self) -> Iterator[SlurmJobs]:
@@ -194,59 +193,78 @@ class Slurm(Launcher):
 
     # -- starting
 
-    def _command(self) -> list[str]:
+    def _command(self, *options: str) -> list[str]:
         """The options are not #SBATCH lines, because variables such as SBATCH_PARTITION would override those."""
         return [
             "sbatch",
             "--parsable",
-            f"--job-name={_job_name(self._membership.id, self._target.name)}",
+            f"--job-name=rustray-{self._membership.id}-{self._target.name}",
             f"--signal=B:USR1@{DRAIN_SIGNAL_S}",
             f"--output={self._membership.folder}/slurm-%j.log",
             *self._target.arguments,
+            *options,
+            self._script_file,
         ]
 
     def _job_script(self) -> str:
         labels = f"slurm-$SLURM_JOB_ID,{LAUNCHER_LABEL}={self._target.name}"
-        start = self._membership.command(self._python, shlex.quote(self._membership.folder), labels)
+        folder = shlex.quote(self._membership.folder)
         lines = [
             "#!/bin/bash",
             f"# Slurm sends USR1 {DRAIN_SIGNAL_S} s before the time limit. Then the node finishes its tasks.",
-            *filter(None, [self._target.setup]),
             f"unset {CLUSTERS_VARIABLE}",
-            f"export {TIMES_VARIABLE}=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs=$SLURM_JOB_ID --format='%S %e')",
-            f"set -- {start} --block",
-            '[ "$SLURM_JOB_NUM_NODES" -gt 1 ] || exec "$@"',
-            _ON_EACH_MACHINE,
+            f"export {TIMES_VARIABLE}={folder}/$SLURM_CLUSTER_NAME-$SLURM_JOB_ID.times",
+            scripts.FOLLOW_TIMES,
+            *scripts.checked_setup(self._target.setup),
+            f"set -- {self._membership.command(self._python, folder, labels)} --block",
+            scripts.RUN_NODES,
         ]
         return "\n".join(lines)
 
     def script(self) -> str:
-        return f"{shlex.join(self._command())} <<'END_OF_JOB'\n{self._job_script()}END_OF_JOB"
+        write = f"cat >{shlex.quote(self._script_file)} <<'END_OF_JOB'\n{self._job_script()}END_OF_JOB"
+        return f"{write}\n{shlex.join(self._command())}"
 
     def requested_size(self) -> dict[str, float]:
         return requested_size(self._target.arguments)
 
-    def _submit(self, *options: str) -> str:
-        return run([*self._command(), *options], data=self._job_script().encode(), keep=[CLUSTERS_VARIABLE])
+    def _sbatch(self, *options: str) -> str:
+        write_private(self._script_file, self._job_script())
+        return run(self._command(*options), keep=[CLUSTERS_VARIABLE])
+
+    def _submit(self, known: SlurmJobs, *options: str) -> SlurmJob:
+        # A busy controller can accept a job although sbatch reports a timeout. So this comes first.
+        known.mark = self._mark
+        known.clusters = sorted({*known.clusters, *requested_clusters(self._target.arguments).split(",")})
+        hosts = {split_address(head)[0] for head in self._membership.heads}
+        known.machine = this_machine() if len(hosts) == 1 else None
+        try:
+            output = self._sbatch(*options)
+            if (submission := _read_submission(output)) is None:
+                raise ClusterStartError(f"sbatch has printed no job id, but {output.strip()!r}.")
+        except ClusterStartError:
+            self._may_have_lost_jobs = True
+            raise
+        return SlurmJob(self._target.name, *submission)
 
     def check(self) -> None:
-        self._submit("--test-only")
+        try:
+            self._sbatch("--test-only")
+        except ClusterStartError:
+            # The test also fails while the machines are drained. Only a real job shows whether the options are wrong.
+            with self._editing() as known:
+                _cancel(known, [self._submit(known, "--hold", "--mail-type=NONE")])
 
     def start(self, count: int, present: Collection[str]) -> None:
+        self._hold = ""
+        if self._may_have_lost_jobs:
+            with self._editing() as known:
+                count -= known.adopt(self._target.name, _find_marked(known), time.time())
         for _ in range(count):
             with self._editing() as known:
                 if known.problem:
                     raise ClusterStartError(known.problem)
-                output = self._submit()
-                submission = _read_submission(output)
-                if submission is None:
-                    raise ClusterStartError(
-                        f"sbatch has printed no job id, but {output.strip()!r}. If it has submitted a job, cancel it."
-                    )
-                name = requested_name(self._target.arguments)
-                known.add(SlurmJob(self._target.name, *submission, name=name), time.time())
-                hosts = {split_address(head)[0] for head in self._membership.heads}
-                known.machine = this_machine() if len(hosts) == 1 else None
+                known.add(self._submit(known), time.time())
 
     # -- following
 
@@ -254,7 +272,6 @@ class Slurm(Launcher):
         name = self._target.name
         now = time.time()
         with self._editing() as known:
-            # A busy controller can accept a job although sbatch reports a timeout.
             for job_id in sorted(joined.keys() - {job.id for job in known.of(name)}):
                 known.add(SlurmJob(name, job_id, requested_clusters(self._target.arguments)), now)
             known.on_nodes(name, joined, now)
@@ -264,6 +281,12 @@ class Slurm(Launcher):
             except ClusterStartError as error:
                 known.problem = str(error)
                 raise
+            for job in known.of(name):
+                if job.row and job.row.is_held_by_slurm:
+                    _cancel(known, [job])
+                    self._hold = (
+                        f"Slurm has held job {job.id} ({job.row.reason}), so RustRay has cancelled it"
+                    )
             return [self._node(job, joined) for job in known.of(name) if not job.has_left]
 
     def _node(self, job: SlurmJob, joined: Mapping[str, NodeRow]) -> LaunchedNode:
@@ -275,14 +298,22 @@ class Slurm(Launcher):
         node = LaunchedNode(job.id, {"CPU": float(row.cpus)}, machines=row.machines)
         if row.state == "PENDING":
             return node._replace(state="pending", reason=reason_text(row.reason), start=row.start)
-        return node._replace(reason=_last_line(self._logs.replace("*", job.id)))
+        return node._replace(reason=_last_lines(self._logs.replace("*", job.id)))
 
     def end_reasons(self) -> dict[str, str]:
         with self._editing() as known:
             return known.ended
 
+    def _last_output(self) -> str:
+        return _last_lines(max(glob.glob(self._logs), key=os.path.getmtime, default=""), LAST_LINES)
+
+    def needs_repair(self) -> bool:
+        return bool(self._hold) or scripts.SETUP_FAILED in self._last_output()
+
     def explain_failure(self) -> list[str]:
-        line = _last_line(max(glob.glob(self._logs), key=os.path.getmtime, default=""))
+        if self._hold:
+            return [self._hold, "If this continues, ask the administrators of the site"]
+        line = self._last_output()
         texts = [f"The last job printed: {line.rstrip('.')}"] if line else []
         host = self._target.own_host()
         heads = self._membership.heads
@@ -306,14 +337,11 @@ class Slurm(Launcher):
             jobs = known.of(self._target.name)
             for cluster, group in slurm_jobs.by_cluster(job for job in jobs if job.id in draining).items():
                 _call("scancel", cluster, "--batch", "--signal=USR1", *(job.id for job in group))
-            self._cancel(known, [job for job in jobs if job.id in cancelled])
+            _cancel(known, [job for job in jobs if job.id in cancelled])
 
     def close(self) -> None:
         # Slurm could put a job into the queue again after its node has left.
         with self._editing() as known:
-            self._cancel(known, known.of(self._target.name))
-
-    def _cancel(self, known: SlurmJobs, jobs: Sequence[SlurmJob]) -> None:
-        for cluster, group in slurm_jobs.by_cluster(jobs).items():
-            _call("scancel", cluster, *(job.id for job in group))
-            known.remove(group)
+            _cancel(known, known.of(self._target.name))
+            known.adopt(self._target.name, _find_marked(known), time.time())
+            _cancel(known, known.of(self._target.name))

@@ -7,6 +7,7 @@ All users of a site share Slurm's controller, so RustRay asks it as rarely as po
 3. A job whose node has left no longer counts. It is still queried, because Slurm may put it into the queue again.
 4. One query covers the jobs of all launchers. The pause between two queries grows while nothing happens.
 5. After a failed query, no job starts until a query succeeds. The controller may be overloaded.
+6. After a failed `sbatch`, and at the end, the cluster's mark finds the jobs whose id is not known.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ END_REASONS = {
     "OUT_OF_MEMORY": OUT_OF_MEMORY,
     "PENDING": "put into the queue again",
     "PREEMPTED": "preempted by another job",
+    "SUSPENDED": "suspended by Slurm",
     "TIMEOUT": TIME_LIMIT,
 }
 """What the state of a job means after its node has left."""
@@ -46,6 +48,11 @@ class QueueRow(NamedTuple):
     start: float
     reason: str
 
+    @property
+    def is_held_by_slurm(self) -> bool:
+        """Whether the job has failed to start, for example in a prolog. It would wait until a person releases it."""
+        return self.reason.replace("_", " ").endswith(("requeued held", "JobHoldMaxRequeue"))
+
 
 @dataclass
 class SlurmJob:
@@ -55,8 +62,6 @@ class SlurmJob:
     ----------
     cluster
         The Slurm cluster, or "" for the default one.
-    name
-        The name that the user has given, or "".
     row
         None until the first query.
     has_node
@@ -71,7 +76,6 @@ class SlurmJob:
     row: QueueRow | None = None
     has_node: bool = False
     has_left: bool = False
-    name: str = ""
 
     @property
     def needs_query(self) -> bool:
@@ -95,6 +99,8 @@ class SlurmJobs:
         The `END_REASONS` of the latest jobs, by their id.
     machine
         The `Machine` on which all heads of the cluster run. None if they run on several machines.
+    mark, clusters
+        The start of the path of each job's script, and the Slurm clusters that may have such jobs.
     """
 
     jobs: list[SlurmJob] = field(default_factory=list)
@@ -104,6 +110,8 @@ class SlurmJobs:
     problem: str = ""
     ended: dict[str, str] = field(default_factory=dict)
     machine: tuple[str, str] | None = None
+    mark: str = ""
+    clusters: list[str] = field(default_factory=list)
 
     def of(self, launcher: str) -> list[SlurmJob]:
         return [job for job in self.jobs if job.launcher == launcher]
@@ -112,6 +120,14 @@ class SlurmJobs:
         self.jobs.append(job)
         self.changed_at = now
 
+    def adopt(self, launcher: str, found: Iterable[SlurmJob], now: float) -> int:
+        """Add the launcher's jobs whose id `sbatch` has not returned. Return their number."""
+        ids = {job.id for job in self.of(launcher)}
+        new = [job for job in found if job.launcher == launcher and job.id not in ids]
+        for job in new:
+            self.add(job, now)
+        return len(new)
+
     def remove(self, jobs: Collection[SlurmJob]) -> None:
         self.jobs = [job for job in self.jobs if job not in jobs]
 
@@ -119,6 +135,7 @@ class SlurmJobs:
         """Take the ids of the launcher's jobs that have a node now."""
         for job in self.of(launcher):
             if job.id in joined:
+                self.ended.pop(job.id, None)  # it has resumed or started again
                 job.has_left = False
             elif job.has_node:
                 job.has_left = True

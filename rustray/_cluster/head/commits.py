@@ -72,6 +72,8 @@ class ConnectedNode:
         The node's description of itself.
     delayed
         Why the node cannot start worker processes now, or "".
+    is_suspended
+        Whether Slurm has announced that it suspends the job of the node.
     busy
         Number of commands for messages from this node that are not committed yet.
     open_reports
@@ -88,6 +90,7 @@ class ConnectedNode:
     classes: set[bytes] = field(default_factory=set)
     clients: set[ClientNumber] = field(default_factory=set)
     delayed: str = ""
+    is_suspended: bool = False
     busy: int = 0
     open_reports: int = 0
     waiting: deque[tuple[Message, str, Done | None]] = field(default_factory=deque)

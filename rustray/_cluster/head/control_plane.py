@@ -177,6 +177,7 @@ class Head:
         on(node_head.Draining, self._on_draining)
         on(node_head.WorkersDelayed, members.on_workers_delayed)
         on(node_head.Unreachable, members.on_unreachable)
+        on(node_head.SlurmJobChanged, members.on_slurm_job_changed)
         on(node_head.PackagesChanged, members.on_packages_changed)
         on(node_head.UsageSample, metrics.on_sample)
         on(node_head.KilledForMemory, metrics.on_killed_for_memory)

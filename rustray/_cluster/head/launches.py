@@ -13,7 +13,7 @@ from rustray._cluster.scheduler.events import LaunchesReported
 
 
 class Launches(HeadPart):
-    """Keeps the report for explanations, and fails the tasks and actors that are too large for all jobs."""
+    """Keeps the report for explanations, and fails the tasks and actors for which no job can start."""
 
     def __init__(self, shared: Shared, leases: Leases) -> None:
         super().__init__(shared)
@@ -50,7 +50,13 @@ class Launches(HeadPart):
         answer(None)
         self._step(LaunchesReported(query.launches))
         for demand, slot in list(self._status.growth.without_node()):
-            if text := too_large_text(query.launches, slot):
+            launch = choose_launcher(query.launches, slot)
+            text = too_large_text(query.launches, slot)
+            if launch is not None and launch.gives_up:
+                text = (
+                    f"the jobs on {launch.on} have failed to start several times in a row. {launch.problem}"
+                )
+            if text:
                 self._leases.refuse(demand.cls.key, demand.client, text)
 
     def _on_find_larger(self, query: FindLargerMemory, answer: Responder) -> None:

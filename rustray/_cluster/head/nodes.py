@@ -229,6 +229,12 @@ class NodeMembership(HeadPart):
     def on_packages_changed(self, message: PackagesChanged, node: str) -> None:
         self._nodes.by_name[node].info["versions"] = message.versions
 
+    def on_slurm_job_changed(self, message: node_head.SlurmJobChanged, node: str) -> None:
+        link = self._nodes.by_name[node]
+        link.info["job_end"] = message.end
+        link.is_suspended = message.is_suspended
+        self._step(events.TimeLeftChanged(node, (message.end or inf) - self._wall()))
+
     def on_unreachable(self, message: Unreachable, node: str) -> None:
         self._unreachable.add(self._now(), self._nodes.by_name[node].number, message.nodes)
 
@@ -315,6 +321,8 @@ class NodeMembership(HeadPart):
             return
         self._metrics.forget(name)
         since = self._wall() - silent_s
+        if link is not None and link.is_suspended:
+            cause = "Slurm has suspended its job"
 
         def removed(result: RemoveNodeResult) -> None:
             if "error" in result:

@@ -44,6 +44,7 @@ from rustray._base.wire.messages.node_head import (
     Leaving,
     NodeReport,
     PackagesChanged,
+    SlurmJobChanged,
     StopNode,
     ToClient,
 )
@@ -68,7 +69,7 @@ log = logging.getLogger(__name__)
 
 DIAL_S = 3.0
 VERSIONS_S = 2.0
-"""Seconds between two looks at the installed packages."""
+"""Seconds between two looks at the installed packages and at the end of the Slurm job."""
 REASON_S = 2.0
 """Seconds between two reports to clients about an outage."""
 LONELY_S = 30.0
@@ -104,6 +105,7 @@ class NodeProcess(Daemon[NodeSettings]):
         self._next_versions = 0.0
         self._address = self._own_address = ""
         """Where other nodes connect, and where this process listens. They differ if another process forwards."""
+        self._job = SlurmJobChanged(batch_jobs.end_time(), is_suspended=False)
         self._draining = False
         self._reported_lost = False
         self._next_reason = 0.0
@@ -149,6 +151,9 @@ class NodeProcess(Daemon[NodeSettings]):
             drain_s = math.inf  # its tasks may use all the time that the job has left
         self.loop.add_signal_handler(signal.SIGUSR1, self._drain, drain_s)
         self.loop.add_signal_handler(signal.SIGUSR2, self._drain, math.inf)
+        if batch_jobs.slurm_job():  # Slurm sends SIGTSTP two seconds before SIGSTOP
+            for number in signal.SIGTSTP, signal.SIGCONT:
+                self.loop.add_signal_handler(number, self._check_job, number == signal.SIGTSTP)
         if self._gateway:
             self.loop.call_later(LONELY_S, self._stop_if_lonely)
         self.report_ready()
@@ -312,10 +317,17 @@ class NodeProcess(Daemon[NodeSettings]):
                 self._check_absence(agent.outage.seconds)
             elif now >= self._next_versions:
                 self._next_versions = now + VERSIONS_S
+                self._check_job(self._job.is_suspended)
                 before = self._versions
                 self._versions = installed()
                 if self._versions != before:
                     agent.head(PackagesChanged(self._versions))
+
+    def _check_job(self, is_suspended: bool) -> None:
+        batch_jobs.times.cache_clear()
+        before, self._job = self._job, SlurmJobChanged(batch_jobs.end_time(), is_suspended)
+        if self._job != before and self._host.agent is not None:
+            self._host.agent.leases.report_job(self._job)
 
     def _check_absence(self, searched_s: float) -> None:
         """End a gateway whose job the cluster no longer keeps. The cluster itself may have stopped since then."""

@@ -161,6 +161,11 @@ class Scheduler:
             self._reclaimer.empty(node)
             self._report_all_infeasible()
 
+    def _on_time_left(self, event: events.TimeLeftChanged) -> None:
+        if (node := self.ledger.nodes.by_name.get(event.node)) is not None:
+            self._job_times.add(node, event.time_left)
+            self._job_times.update_all()
+
     def _on_node_memory(self, event: events.NodeMemory) -> None:
         node = self.ledger.nodes.by_name.get(event.node)
         if node is not None:
@@ -294,6 +299,7 @@ _HANDLERS: dict[type, Callable[[Scheduler, Any], Demand | None]] = {
     events.NodeAdded: Scheduler._on_node_added,
     events.NodeRemoved: Scheduler._on_node_removed,
     events.NodeDraining: Scheduler._on_node_draining,
+    events.TimeLeftChanged: Scheduler._on_time_left,
     events.NodeMemory: Scheduler._on_node_memory,
     events.LaunchesReported: Scheduler._on_launches,
     events.JobAdded: lambda scheduler, event: scheduler.ledger.set_job_options(event),

@@ -123,6 +123,13 @@ class NodeAdded(Struct, frozen=True):
     time_left: float = float("inf")
 
 
+class TimeLeftChanged(Struct, frozen=True):
+    """The batch job of a node has another time limit: see `NodeAdded`."""
+
+    node: str
+    time_left: float
+
+
 class NodeDraining(Struct, frozen=True):
     """A node will leave. It receives no new leases, and its leases are revoked. Actors stay until they are moved."""
 
@@ -303,6 +310,7 @@ Event = (
     NodeAdded
     | NodeRemoved
     | NodeDraining
+    | TimeLeftChanged
     | NodeMemory
     | LaunchesReported
     | JobAdded

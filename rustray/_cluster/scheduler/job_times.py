@@ -34,9 +34,9 @@ from rustray._cluster.scheduler.records import Node, SchedulingClass
 class _LaunchedJob:
     """A job with a time limit. It is fresh until shortly after its first lease. Before that, `fresh_until` is inf."""
 
-    ends_at: float
+    ends_at: float = inf
     fresh_until: float = inf
-    nodes: list[Node] = field(default_factory=list)
+    nodes: set[Node] = field(default_factory=set)
 
 
 class JobTimes:
@@ -48,9 +48,11 @@ class JobTimes:
         self._reported_at = -inf
 
     def add(self, node: Node, time_left: float) -> None:
+        """Add a node, or change the end of its job."""
         if LABEL in node.labels and time_left < inf:
-            job = self._jobs.setdefault(node.labels[LABEL], _LaunchedJob(self._ledger.now + time_left))
-            job.nodes.append(node)
+            job = self._jobs.setdefault(node.labels[LABEL], _LaunchedJob())
+            job.ends_at = self._ledger.now + time_left
+            job.nodes.add(node)
 
     def remove(self, node: Node) -> None:
         job = self._jobs.get(node.labels.get(LABEL, ""))

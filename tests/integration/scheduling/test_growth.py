@@ -124,10 +124,15 @@ def test_an_element_without_enough_memory_moves_once(cluster, monkeypatch, tmp_p
     assert [ticks(tmp_path / name) for name in ("300", "500", "2000")] == [1, 1, 0]
 
 
-def test_a_task_knows_the_time_that_its_job_has_left(cluster, monkeypatch):
+def test_a_task_knows_the_time_that_its_job_has_left(cluster, monkeypatch, tmp_path):
     assert rustray.get_runtime_context().get_time_left() == math.inf
     end = int(time.time()) + 3600
-    monkeypatch.setenv("RUSTRAY_JOB_TIMES", f"{end - 7200} {end}")
+    (tmp_path / "times").write_text(f"{end - 7200} {end}\n")
+    monkeypatch.setenv("RUSTRAY_JOB_TIMES", str(tmp_path / "times"))
     cluster.add_node()
-    left = rustray.get(rustray.remote(lambda: rustray.get_runtime_context().get_time_left()).remote())
+    time_left = rustray.remote(lambda: rustray.get_runtime_context().get_time_left())
+    left = rustray.get(time_left.remote())
     assert end - time.time() <= left <= 3600
+    with (tmp_path / "times").open("a") as file:
+        file.write(f"{end - 7200} {end + 3600}\n{end - 7200} 1")  # the last line is not complete
+    eventually(lambda: 3600 < rustray.get(time_left.remote()) <= 7200)

@@ -150,6 +150,13 @@ class Draining(Reported):
     """The node accepts no new tasks."""
 
 
+class SlurmJobChanged(Reported):
+    """Slurm has moved the end of the node's job, is about to suspend the job, or has resumed it."""
+
+    end: Count | None
+    is_suspended: bool
+
+
 class PackagesChanged(Reported):
     """Packages were installed or removed: see `queries.NodeMachine`."""
 

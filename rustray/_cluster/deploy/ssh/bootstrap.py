@@ -375,7 +375,7 @@ class PythonEnvironment:
         status, output = self._run_uv(arguments, "\n".join(requirements))
         if (
             status
-            and re.search(r"Failed to fetch:? `?http", output)
+            and re.search(r"Failed to fetch:? `?http|401 Unauthorized", output)
             and not any(" @ " in requirement for requirement in requirements)
         ):
             raise NoIndexError(f"The server cannot reach its package index. {WITHOUT_INDEX}\n{output}")
@@ -441,10 +441,19 @@ def configured_index() -> str:
 def download_uv() -> bytes:
     """Return the newest uv for this platform from the package index. The server may have no pip."""
     import zipfile
-    from urllib.parse import urljoin
-    from urllib.request import urlopen
+    from urllib import request
+    from urllib.parse import unquote, urljoin, urlsplit
 
-    page = f"{(configured_index() or 'https://pypi.org/simple').rstrip('/')}/uv/"
+    index = urlsplit(configured_index() or "https://pypi.org/simple")
+    # urllib would take "USER:TOKEN@" for a part of the host. The token must reach no other host, and no error message.
+    site = f"{index.scheme}://{index.netloc.rpartition('@')[2]}"
+    page = f"{site}{index.path.rstrip('/')}/uv/"
+    passwords = request.HTTPPasswordMgrWithPriorAuth()
+    if index.username is not None:
+        passwords.add_password(
+            None, site, unquote(index.username), unquote(index.password or ""), is_authenticated=True
+        )
+    urlopen = request.build_opener(request.HTTPBasicAuthHandler(passwords)).open
     if sys.platform == "darwin":
         system = "macosx"
     elif platform.libc_ver()[0]:

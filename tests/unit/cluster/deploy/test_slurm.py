@@ -29,7 +29,9 @@ class Site:
         self.folder = folder
         self.now = 1e9
         self.states: dict[tuple[str, str], str] = {}
-        self.names: dict[str, str] = {}
+        self.scripts: dict[str, str] = {}
+        self.reasons: dict[str, str] = {}
+        self.loses_answers = False
         self.queries: list[float] = []
         self.is_down = False
         self._ids = map(str, itertools.count(1))
@@ -44,18 +46,26 @@ class Site:
         if command[0] == "sbatch":
             job = next(self._ids)
             self.states[cluster, job] = "PENDING"
-            self.names[job] = options["--job-name"]
+            self.scripts[job] = command[-1]
+            if self.loses_answers:
+                raise ClusterStartError("Socket timed out")
             return f"Your account has 12 hours left\n{job};{cluster}".rstrip(";")
         if command[0] == "scancel":
             self.states |= {(cluster, job): "CANCELLED" for job in command if (cluster, job) in self.states}
             return ""
         self.queries.append(self.now)
+        if self.is_down:
+            raise ClusterStartError("Socket timed out")
+        if "--jobs" not in options:
+            states = options["--states"].split(",")
+            jobs = [job for (at, job), state in self.states.items() if at == cluster and state in states]
+            return "".join(f"{job}|{self.scripts.get(job)}\n" for job in jobs)
         jobs = [job for job in options["--jobs"].split(",") if (cluster, job) in self.states]
-        if "--name" in options:
-            jobs = [job for job in jobs if self.names[job] in options["--name"].split(",")]
-        if self.is_down or not jobs:
-            raise ClusterStartError("Socket timed out" if self.is_down else "Invalid job id specified")
-        return "CLUSTER: x\n" + "".join(f"{job}|{self.states[cluster, job]}|4|2-3|N/A|None\n" for job in jobs)
+        if not jobs:
+            raise ClusterStartError("Invalid job id specified")
+        return "CLUSTER: x\n" + "".join(
+            f"{job}|{self.states[cluster, job]}|4|2-3|N/A|{self.reasons.get(job)}\n" for job in jobs
+        )
 
     def step(self, launcher: Slurm, joined: Sequence[str] = ()) -> list[str]:
         """Let enough time pass for a query. Return the ids of the launcher's nodes."""
@@ -158,24 +168,58 @@ def test_failed_jobs_are_explained_with_the_address_in_their_network(
     assert "No head answers" in printed and advice.endswith("--host 10.1.0.1")
 
 
+@pytest.mark.parametrize("ending", ["start", "close"])
+def test_a_job_whose_id_was_lost_is_found_by_its_mark(site: Site, ending: str) -> None:
+    launcher = site.launcher("cpu", "--job-name=sweep", "--comment=mine", "--clusters=two")
+    site.loses_answers = True
+    with pytest.raises(ClusterStartError, match="timed out"):
+        launcher.start(1, [])
+    site.loses_answers = False
+    site.states["two", "9"] = "PENDING"
+    site.scripts["9"] = site.scripts["1"].replace("198.51.100.1", "198.51.100.2")  # of another login node
+    if ending == "start":
+        launcher.start(1, [])
+        assert site.step(launcher) == ["1"]
+    launcher.close()
+    assert site.states == {("two", "1"): "CANCELLED", ("two", "9"): "PENDING"}
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_cancelled"),
+    [
+        ("launch failed requeued held", True),
+        ("user_env_retrieval_failed_requeued_held", True),
+        ("JobHoldMaxRequeue", True),
+        ("JobHeldUser", False),
+        ("JobHeldAdmin", False),
+        ("job requeued in held state", False),
+    ],
+)
+def test_only_a_job_that_slurm_itself_holds_is_cancelled(site: Site, reason: str, is_cancelled: bool) -> None:
+    launcher = site.launcher("cpu")
+    launcher.start(1, [])
+    site.reasons["1"] = reason
+    nodes = launcher.nodes({})
+    assert launcher.needs_repair() == is_cancelled == (site.states["", "1"] == "CANCELLED")
+    if is_cancelled:
+        assert nodes == [] and reason in launcher.explain_failure()[0]
+    else:
+        assert "held by" in nodes[0].reason
+
+
 def test_job_script() -> None:
     target = LaunchTarget("slurm", "gpu", ["--comment=two words"], "module load python", "/env/bin/python")
     access = ClusterAccess("work-1234", ["head:6380"], "/home/me/.rustray/work-1234", tls=True)
-    assert (
-        Slurm(target, access, "jobs.json").script().partition("# srun")[0]
-        == """\
-sbatch --parsable --job-name=rustray-work-1234-gpu --signal=B:USR1@90 \
---output=/home/me/.rustray/work-1234/slurm-%j.log '--comment=two words' <<'END_OF_JOB'
-#!/bin/bash
-# Slurm sends USR1 90 s before the time limit. Then the node finishes its tasks.
-module load python
-unset SLURM_CLUSTERS
-export RUSTRAY_JOB_TIMES=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs=$SLURM_JOB_ID --format='%S %e')
-set -- /env/bin/python -m rustray start --address head:6380 \
---token-file /home/me/.rustray/work-1234/token \
---tls-dir /home/me/.rustray/work-1234/tls --labels launched=slurm-$SLURM_JOB_ID,launcher=gpu --block
-[ "$SLURM_JOB_NUM_NODES" -gt 1 ] || exec "$@"
-"""
+    lines = Slurm(target, access, "/launch/jobs.json").script().splitlines()
+    assert lines[:2] == ["cat >/launch/head-6380_gpu <<'END_OF_JOB'", "#!/bin/bash"]
+    start = (
+        "set -- /env/bin/python -m rustray start --address head:6380 --token-file /home/me/.rustray/work-1234/token "
+        "--tls-dir /home/me/.rustray/work-1234/tls --labels launched=slurm-$SLURM_JOB_ID,launcher=gpu --block"
+    )
+    assert lines.index("module load python") < lines.index(start)
+    assert lines[-1] == (
+        "sbatch --parsable --job-name=rustray-work-1234-gpu --signal=B:USR1@90 "
+        "--output=/home/me/.rustray/work-1234/slurm-%j.log '--comment=two words' /launch/head-6380_gpu"
     )
 
 
@@ -215,7 +259,7 @@ class TestKilledCluster:
     def test_only_its_confirmed_jobs_are_cancelled(self, site: Site) -> None:
         folder = self.submit()
         site.states["", "1"] = "COMPLETED"
-        site.names["2"] = "another job with this id"
+        site.scripts["2"] = "/home/me/another-job-with-this-id.sh"
         assert launcher_process.cancel_orphaned_jobs("wor") == []
         (line,) = launcher_process.cancel_orphaned_jobs("work")
         assert line == "Cancelled the Slurm jobs that the cluster 'work' had left: 3."
@@ -256,6 +300,7 @@ class TestKilledCluster:
     [
         ("PREEMPTED", ["preempted by another job"]),
         ("PENDING", ["put into the queue again"]),
+        ("SUSPENDED", ["suspended by Slurm"]),
         ("COMPLETED", []),
     ],
 )

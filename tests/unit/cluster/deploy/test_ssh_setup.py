@@ -40,6 +40,27 @@ def test_the_destination_is_the_last_argument(address: str, ending: list[str]) -
 
 
 @pytest.mark.skipif(not shutil.which("ssh"), reason="needs the client of OpenSSH")
+@pytest.mark.parametrize(
+    ("master", "is_running", "expected"),
+    [
+        ("auto", True, ["false", "socket"]),
+        ("auto", False, ["auto", "socket+"]),
+        ("no", False, ["false", "socket"]),
+    ],
+)
+def test_a_login_never_becomes_the_master_of_the_user(
+    tmp_path: Path, master: str, is_running: bool, expected: list[str]
+) -> None:
+    config = tmp_path / "config"
+    config.write_text(f"ControlMaster {master}\nControlPath {tmp_path}/socket\n")
+    if is_running:
+        (tmp_path / "socket").touch()
+    command = login.login_command(SshTarget("server"), "-G", "-F", str(config))
+    settings = subprocess.check_output(command, text=True).splitlines()
+    assert {f"controlmaster {expected[0]}", f"controlpath {tmp_path / expected[1]}"} <= set(settings)
+
+
+@pytest.mark.skipif(not shutil.which("ssh"), reason="needs the client of OpenSSH")
 def test_nothing_is_forwarded_although_the_user_has_configured_it(tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text("ForwardAgent yes\nForwardX11 yes\nRemoteForward 8888 localhost:8888\nUser ann\n")

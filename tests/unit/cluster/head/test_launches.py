@@ -58,6 +58,13 @@ def test_a_task_fails_only_if_all_jobs_are_known_to_be_too_small(bench: Bench) -
     assert "asks for 2 CPU, and the jobs on slurm have 1 CPU" in error and "--cpus-per-task" in error
 
 
+def test_a_task_fails_if_its_own_launcher_gives_up(bench: Bench) -> None:
+    broken = Launch("slurm", [], "Slurm has held job 3", gives_up=True)
+    assert report(bench, Launch("first", []), broken) == []
+    (error,) = report(bench, broken)
+    assert "the jobs on slurm have failed to start" in error and "Slurm has held job 3" in error
+
+
 def test_an_old_report_is_not_shown_as_current(bench: Bench) -> None:
     report(bench, Launch("slurm", [PENDING]))
     bench.now += SILENT_S

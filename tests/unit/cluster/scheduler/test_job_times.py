@@ -45,6 +45,11 @@ def test_all_cpus_of_a_fresh_job_begin_even_tasks_that_are_longer_than_the_job()
     assert "grant" not in env.tick(70.0).demand("long", 3).returned(2).result
 
 
+def test_a_task_begins_when_its_job_is_extended() -> None:
+    env = after_one_task().demand("long", 1)
+    assert env.step(events.TimeLeftChanged("n1", 7200.0)).result == "grant 2 of long to 1 on n1"
+
+
 def test_a_job_that_slurm_starts_again_is_fresh() -> None:
     env = after_one_task().demand("long", 1).step(events.NodeRemoved("n1"))
     assert add_job(env, "1", time_left=1000.0).result == "grant 2 of long to 1 on n1"
