@@ -54,6 +54,8 @@ def reduce_exported_class(cls: type) -> Reduced | None:
 
 def is_compiled_callable(kind: type) -> bool:
     """Return whether instances can be called, and do not get a `__module__` from their class."""
+    if issubclass(kind, type):  # the instances of a compiled metaclass, such as msgspec's, are classes
+        return False
     return "__call__" in vars(kind) and not isinstance(vars(kind).get("__module__"), str)
 
 
