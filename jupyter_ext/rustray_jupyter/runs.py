@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+from collections import Counter
 from http import HTTPStatus
 
 from jupyter_server.auth.decorator import authorized
@@ -14,8 +16,9 @@ from rustray._base.model.runs import ID_DIGITS, Run, RunningInput, latest_state
 from rustray._base.model.structs import MAX_INT
 from rustray._base.text import colours, short_duration
 from rustray._base.wire.messages.queries import ListRuns, SkipElement, StopRun
+from rustray._maps.nests.saved import SavedRun, find_run, saved_runs
 from rustray._runtime.console.bars import laid_out
-from rustray._storage.durable.runs import RunStore, read_all
+from rustray._storage.durable.runs import RunStore
 from rustray._ui.dashboard.run_page import code_html, page_data
 from rustray._ui.dashboard.runs import GONE, RunView, read_run, short_line, state_text, summary
 from rustray.errors import OptionError
@@ -25,7 +28,7 @@ from rustray_jupyter.handlers import HERE, RESOURCE, ClusterAPIHandler, finish_p
 WITHOUT_KERNEL = "If the kernel has restarted before this run ended, %rustray attach gets the results."
 OVER_SSH = "If it ran on a server, connect a notebook with %rustray init ssh://HOST."
 MAX_SAVED = 50
-"""The sidebar lists this many saved runs."""
+"""The sidebar gets this many saved runs, until the user asks for more. `runs.tsx` has the same number."""
 
 
 def _row(run: Run) -> dict[str, object]:
@@ -149,7 +152,7 @@ class CardHandler(ClusterAPIHandler):
         if has_ended:
             # The cell still has what it has printed so far, and a link leads to the rest.
             lines.append(view.body_html(with_output=False))
-        if view.run.state != "lost" and not view.next_step:
+        if view.run.state != "lost" and not (view.next_step or view.run.part.number):
             lines.append(f"<small>{WITHOUT_KERNEL}</small>")
         html = laid_out(*lines)
         self.finish({"data": {"text/plain": repr(view), "text/html": html}, "has_ended": has_ended})
@@ -159,29 +162,50 @@ class SavedRunsHandler(ClusterAPIHandler):
     @web.authenticated
     @authorized
     async def get(self) -> None:
-        """Return the latest saved run of each name."""
-        runs = await asyncio.to_thread(_latest_saved)
+        """Return the recent saved runs, or with the argument `all` each of them."""
+        runs = await asyncio.to_thread(_saved, bool(self.get_argument("all", "")))
         self.finish(json.dumps([_row(run) for run in runs]))
 
 
-def _latest_saved() -> list[Run]:
+def _saved(shows_all: bool) -> list[Run]:
     store = RunStore.here()
     store.expire()
-    return [stored.run for stored in read_all(store.folders(per_series=1)[:MAX_SAVED])]
+    listed = saved_runs(store)
+    if not shows_all:
+        listed = _recent(listed)
+    return [stored.run for stored in map(SavedRun.read, listed) if stored]
+
+
+def _recent(listed: list[SavedRun]) -> list[SavedRun]:
+    """Many attempts of one cell must not push out the other runs. The second one shows that there is more to list."""
+    attempts = Counter[str]()
+    recent = []
+    for saved in listed:
+        attempts[series := _series(saved)] += 1
+        if attempts[series] <= 2:
+            recent.append(saved)
+    return recent[:MAX_SAVED]
+
+
+def _series(saved: SavedRun) -> str:
+    return os.path.dirname(saved.folder.path)
 
 
 def _with_saved_state(runs: list[Run]) -> list[Run]:
-    """Complete the runs of a cluster with what the disk knows about them."""
-    saved = {run.id: run for run in _latest_saved()}
-    return [latest_state(run, saved.get(run.id)) for run in runs]
+    """Complete the lost runs of a cluster with what the disk knows about them."""
+    if not (lost := {run.id for run in runs if run.state == "lost"}):
+        return runs
+    on_disk = (saved.read() for saved in saved_runs(RunStore.here()) if saved.folder.run_id in lost)
+    by_id = {stored.run.id: stored.run for stored in on_disk if stored}
+    return [latest_state(run, by_id.get(run.id)) for run in runs]
 
 
 def _saved_view(id: str) -> RunView | None:
     store = RunStore.here()
-    stored = store.find(id)
-    if stored is None:
+    saved = find_run(id, store)
+    if saved is None or (stored := saved.read()) is None:
         return None
-    is_replaced = stored.folder not in store.folders(per_series=1)
+    is_replaced = saved.folder != store.attempts(os.path.basename(_series(saved)))[0]
     return RunView.of_saved(stored, is_replaced)
 
 

@@ -152,4 +152,4 @@ def test_a_named_nest_has_one_card(lab: Lab, page: Page) -> None:
     run_cell(cell := cell_with(page, "--map x"))
     expect(cell).to_contain_text("sum 26")
     expect(cell.get_by_text("20 executions, 60 iterations done")).to_have_count(1)
-    expect(cell.get_by_text("3 of 3 done")).to_have_count(1)
+    expect(cell.get_by_text("Latest execution: 3 of 3 done")).to_have_count(1)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from rustray._base.metrics.change_queue import ChangeQueue
 from rustray._base.model.ids import ClientNumber
-from rustray._base.model.runs import Run, RunDetails, RunReport, one_for_each_cell
+from rustray._base.model.runs import Run, RunDetails, RunReport
 
 MAX_ENDED = 100
 MAX_QUICK = 20
@@ -53,13 +53,9 @@ class RunLog:
     def _remove_old(self) -> None:
         ended = [entry.run for entry in self.entries.values() if not entry.run.is_active]
         ended.sort(key=_end_time)
-        latest = {run.part.cell: run for run in ended}
-        # The executions of one cell must not push out all other runs.
-        earlier_parts = [run for run in ended if run.part.cell and run is not latest[run.part.cell]]
-        ended = [run for run in ended if run not in earlier_parts]
         quick = [run for run in ended if _is_quick_success(run)]
         others = [run for run in ended if not _is_quick_success(run)]
-        for run in earlier_parts + quick[:-MAX_QUICK] + others[:-MAX_ENDED]:
+        for run in quick[:-MAX_QUICK] + others[:-MAX_ENDED]:
             del self.entries[run.id]
             self.unsent.discard(run.id)
 
@@ -77,7 +73,7 @@ class RunLog:
 
     def runs(self) -> list[Run]:
         """Return the active runs, and then the ended runs. In both parts, the newest run is first."""
-        runs = one_for_each_cell([entry.run for entry in self.entries.values()])
+        runs = [entry.run for entry in self.entries.values()]
         active = sorted((run for run in runs if run.is_active), key=lambda run: -run.started)
         ended = sorted((run for run in runs if not run.is_active), key=_end_time, reverse=True)
         return active + ended

@@ -64,6 +64,8 @@ class Execution(NamedTuple):
         The outer variables and the arguments, as numbers and short texts.
     is_held
         Whether lines or executions may follow it, and fail.
+    is_last
+        See `LoopKind`.
     """
 
     site: Site
@@ -74,6 +76,7 @@ class Execution(NamedTuple):
     repeated: RepeatedElement | None = None
     outer: Mapping[str, object] = {}
     is_held: bool = False
+    is_last: bool = False
 
 
 class _Parts(NamedTuple):

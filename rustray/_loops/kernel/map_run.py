@@ -65,7 +65,7 @@ async def run_loop_cell(
     """Run a cell with `--map`, and return the value of its last line."""
     all_seeds = [NotebookSeeds(kernel_history, cell_id(shell) or code.source)]
     resume = options.map_options.get("resume", False)
-    cards = CellCards()
+    cards = CellCards(session)
     known_as = options.name or cell_id(shell)
     held = HeldRuns(
         session, shell.user_ns, options, known_as or _source_name(code.source), is_source_name=not known_as
@@ -81,9 +81,7 @@ async def run_loop_cell(
         start = functools.partial(_new_run, shell, execution, name=name, source=code.source)
         if replay is None:
             # A debugger repeats an iteration. The user may have connected to another cluster since.
-            _repeat_iteration(
-                functools.partial(start, session=current(), cards=CellCards(), held=None), elements
-            )
+            _repeat_iteration(functools.partial(start, session=current(), cards=cards, held=None), elements)
             return None
         seeds = all_seeds[-1]
         if "seed" not in options.given:
@@ -114,7 +112,7 @@ async def run_loop_cell(
             is_on_server=bool(session.info.get("on_gateway")),
         )
     )
-    with held.running_cell(code, driver.chosen, may_hold=driver.may_fail_later), contextlib.closing(cards):
+    with cards.running_cell(), held.running_cell(code, driver.chosen, may_hold=driver.may_fail_later):
         if resume:
             all_seeds[0].watch_cell()
         try:
@@ -278,8 +276,9 @@ def _new_run(
         has_only_writes=len(outputs) == 1,
         keeps_items=keeps_items(shell.user_ns, plan.body.collected, plan.write_lines),
         is_held=execution.is_held and held is not None,
-        part=cards.next_part() if execution.identity else CellPart(),
+        part=cards.next_part() if execution.identity and repeated is None else CellPart(),
         outer=execution.outer,
+        is_last=execution.is_last,
     )
     layout = Layout(
         name,

@@ -96,6 +96,11 @@ def colour_bar(total: int | None, done: int, failed: int = 0, stopped: int = 0, 
     return f'<div style="{look};background:{TRACK}">{filled}</div>'
 
 
+def sentence_html(sentence: str) -> str:
+    """Return a sentence of RustRay as HTML. The parts between backticks are code."""
+    return re.sub("`([^`]+)`", r'<code style="font-size:inherit;padding:0">\1</code>', escape(sentence))
+
+
 def laid_out(*lines: str) -> str:
     """Return lines of HTML below each other. They are aligned with the text of other outputs in JupyterLab."""
     rows = "".join(f"<div>{line}</div>" for line in lines if line)

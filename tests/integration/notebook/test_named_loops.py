@@ -270,7 +270,7 @@ def test_the_advice_to_cancel_names_the_earlier_run(notebook: Notebook, tmp_path
     loop = f"for x in range(2):\n    Gate(Path({str(gate.path)!r})).wait()"
     assert not notebook.run(f"%%remote --map -b --resume\n{loop}", cell_id="slow").error
     gate.wait_for_waiters()
-    eventually(lambda: value_of(notebook, "rustray.runs()[0]._on_disk != []"))
+    eventually(lambda: value_of(notebook, "rustray.runs()[0]._on_disk is not None"))
     advice = re.search(
         r"%rustray cancel \w+", notebook.run(f"%%remote --map --resume\n{loop}", cell_id="slow").error
     )

@@ -1,4 +1,4 @@
-"""The one card of a cell with several executions: a line for each site, and then the progress of the latest execution.
+"""The one card of a cell with several executions: its state, a line for each site, and the latest execution.
 
 A card for each execution would be simpler. But a nest may have thousands, and the notebook saves each card.
 """
@@ -10,21 +10,24 @@ import dataclasses
 import threading
 import time
 import uuid
-from collections.abc import Callable
-from html import escape
+from collections.abc import Callable, Iterator
 
 from rustray._base.errors import RustRayError
-from rustray._base.model.runs import CellPart
-from rustray._base.text import counted, short_duration
+from rustray._base.model.runs import CellPart, RunState
+from rustray._base.text import counted, short_duration, state_and_time
 from rustray._base.text.hidden_names import with_user_names
-from rustray._integrations.ipykernel import is_console
+from rustray._cells.cell_client import known_clients
+from rustray._integrations.ipykernel import is_console, is_restart, is_restarting
 from rustray._loops.kernel.notes.idle_cpus import GAIN
 from rustray._maps import progress
-from rustray._maps.driver.card import NEWS_S, MapCard
+from rustray._maps.driver.card import CLOCK_S, NEWS_S, MapCard
 from rustray._maps.loops.kind import loop_of
-from rustray._maps.records import Origin
+from rustray._maps.records import Origin, Status
 from rustray._maps.state import MapState
+from rustray._maps.tracker import failures_of
+from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
+from rustray._runtime.console.bars import sentence_html
 
 MANY_EXECUTIONS = 10
 MEASURED_S = 5.0
@@ -55,9 +58,10 @@ class SiteTotals:
 
 
 class CellCards:
-    """Creates the cards for one run of a cell."""
+    """Creates the cards for one run of a cell, and reports the end of a nest."""
 
-    def __init__(self) -> None:
+    def __init__(self, session: Session) -> None:
+        self._session = session
         self._card: CellCard | None = None
         self._id = uuid.uuid4().hex
         self._advised: set[str] = set()
@@ -72,7 +76,7 @@ class CellCards:
 
     def new(self, state: MapState) -> MapCard:
         id = uuid.uuid4().hex
-        if not loop_of(state).is_part:
+        if not loop_of(state).part.cell:
             return MapCard(state, id)
         if self._card is None:
             self._card = CellCard(state, id)
@@ -105,27 +109,64 @@ class CellCards:
                 return f"The executions of {title} have only {inputs:.0f} inputs, and leave CPUs idle."
         return ""
 
-    def close(self) -> None:
+    @contextlib.contextmanager
+    def running_cell(self) -> Iterator[None]:
+        """Enter this block around all lines of the cell."""
+        try:
+            yield
+        except BaseException as error:
+            self._end(error)
+            raise
+        self._end(None)
+
+    def _end(self, error: BaseException | None) -> None:
         card, self._card = self._card, None
-        if card is not None:
-            card.close()
+        if card is None:
+            return
+        latest = card.state
+        is_interrupt = not isinstance(error, Exception | None)
+        outcome: RunState = "failed" if error else "done"
+        if latest.report.status is Status.LOST:
+            outcome = "lost"
+        elif is_interrupt or latest.is_cut_short:
+            outcome = "stopped"
+        is_known = latest.has_failed and (
+            latest.errors or latest.is_cut_short
+        )  # its execution has reported it
+        failures = [] if is_known else failures_of(error)
+        if is_interrupt and (is_restarting() if latest.stopped else is_restart()):
+            card.close(None, b"")  # the cell server reports the loss of this kernel, after the last execution
+            return
+        preview = b""
+        try:
+            for client in known_clients(self._session) if self._session.ended is None else ():
+                with contextlib.suppress(RustRayError):  # then the run is lost with its cell server
+                    preview = client.end_nest(self._id, outcome, failures)
+        finally:
+            card.close(outcome, preview)
 
 
 class CellCard(MapCard):
-    """Shows one execution after another, and sends at most one update in `NEWS_S`."""
+    """Shows one execution after another. A thread sends the updates, also while the outer lines run."""
 
     def __init__(self, state: MapState, id: str) -> None:
         super().__init__(state, id)
+        self._started = state.started
         self._sites: dict[str, SiteTotals] = {}
         self._earlier_notes: dict[str, None] = {}
-        self._timer: threading.Timer | None = None  # it sends an update that had to wait
-        self._is_closed = False
+        self._outcome: RunState | None = None
+        self._last_preview = b""
+        self._has_news = False
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._send_updates, name="rustray-nest-card", daemon=True)
 
     def follow(self, state: MapState, id: str) -> None:
         """Show the next execution, and add the previous one to the sums."""
-        self._sites = self.totals()
-        self._earlier_notes = dict.fromkeys([*self._earlier_notes, *progress.sentences(self.state)])
-        self.state, self.id = state, id
+        with self.state.changed:  # an update must not count it twice
+            self._sites = self.totals()
+            self._earlier_notes = dict.fromkeys([*self._earlier_notes, *progress.sentences(self.state)])
+            self._last_preview = self._packed_preview
+            self.state, self.id = state, id
 
     def add_time(self, seconds: float) -> None:
         self._sites.setdefault(loop_of(self.state).title, SiteTotals()).elapsed_s += seconds
@@ -137,8 +178,24 @@ class CellCard(MapCard):
         totals.add(self.state)
         return self._sites | {title: totals}
 
+    @property
+    def _run_state(self) -> RunState:
+        return self._outcome or "running"
+
+    @property
+    def _elapsed_s(self) -> float:
+        return time.time() - self._started
+
+    @property
+    def _packed_preview(self) -> bytes:
+        return (not self._outcome and self.state.report.preview) or self._last_preview
+
+    @property
+    def _is_final(self) -> bool:
+        return self._outcome is not None
+
     def _line(self) -> str:
-        return super()._line() + loop_of(self.state).outer_text
+        return state_and_time(self._run_state, self._elapsed_s)
 
     def _notes(self) -> list[str]:
         present = progress.sentences(self.state)
@@ -148,37 +205,46 @@ class CellCard(MapCard):
     def display(self) -> None:
         if not self._shown:
             super().display()
-            return
-        if not is_console():
+            self._thread.start()
+        elif not is_console():
             self.state.set_card_cell(cells.running_cell())
-        self._publish()
 
     def _publish(self) -> None:
-        pause_s = self._shown + NEWS_S - time.monotonic()
-        if pause_s <= 0 or self._is_closed:
-            super()._publish()
-        elif self._timer is None or not self._timer.is_alive():
-            self._timer = threading.Timer(pause_s, super()._publish)
-            self._timer.start()
+        self._has_news = True
+
+    def _send_updates(self) -> None:
+        while not self._closed.wait(NEWS_S):
+            if self._has_news or time.monotonic() - self._shown >= CLOCK_S:
+                self._has_news = False
+                super()._publish()
 
     def _print_end(self) -> None:
-        if self._is_closed:
+        if self._closed.is_set():
             super()._print_end()
 
-    def close(self) -> None:
-        self._is_closed = True
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer.join()
+    def close(self, outcome: RunState | None, preview: bytes) -> None:
+        """Send the last update. Without an `outcome`, JupyterLab gets the end of the run from its server."""
+        self._closed.set()
+        if self._thread.is_alive():
+            self._thread.join()
+        self._last_preview = preview or self._packed_preview
+        self._outcome = outcome
         if self._shown:
-            self._publish()
+            super()._publish()
 
-    def _site_lines(self) -> list[str]:
-        return [f"{title}: {totals}" for title, totals in self.totals().items()]
+    def _execution_lines(self) -> list[str]:
+        lines = [f"{title}: {totals}" for title, totals in self.totals().items()]
+        return [*lines, f"Latest execution: {progress.summary(self.state)}{loop_of(self.state).outer_text}"]
+
+    def _bar(self) -> str:
+        lines = "".join(
+            f"<div><small>{sentence_html(line)}</small></div>" for line in self._execution_lines()
+        )
+        return lines + super()._bar()
 
     def __repr__(self) -> str:
-        return with_user_names("\n".join([*self._site_lines(), super().__repr__()]))
+        title, *rest = super().__repr__().split("\n")
+        return with_user_names("\n".join([title, *(f"  {line}" for line in self._execution_lines()), *rest]))
 
     def _repr_html_(self) -> str:
-        lines = "".join(f"<div><small>{escape(line)}</small></div>" for line in self._site_lines())
-        return with_user_names(lines + super()._repr_html_())
+        return with_user_names(super()._repr_html_())

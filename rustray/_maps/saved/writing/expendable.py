@@ -46,7 +46,7 @@ def release_held(series: str, run_ids: Collection[str], wanted_bytes: float, sto
         if not folder.has(EXPENDABLE):
             continue
         size = folder.size_of(VALUES)
-        if space <= 0 and folder is folders[-1]:  # it stands for the cell in the list of runs
+        if space <= 0 and folder is folders[-1]:  # a loop that runs once must stay in the list of runs
             folder.remove_file(VALUES)
         elif space <= 0:
             folder.remove()

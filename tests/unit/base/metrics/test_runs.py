@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rustray._base.metrics.change_queue import SENT_CHARS
 from rustray._base.metrics.runs import LOST, MAX_ENDED, MAX_QUICK, LoggedRun, RunLog
-from rustray._base.model.runs import CellPart, Run, RunDetails, RunReport
+from rustray._base.model.runs import Run, RunDetails, RunReport
 from rustray._cluster.head.metrics import History
 
 
@@ -20,17 +20,6 @@ def test_quick_successes_do_not_push_out_other_runs():
     ids = [run.id for run in log.runs()]
     assert ids[:2] == ["active", "499"] and ids[-2:] == ["long", "failed"]
     assert len(ids) == MAX_QUICK + 3
-
-
-def test_the_executions_of_a_cell_are_one_entry():
-    log = RunLog()
-    log.add([entry("failed", "failed")])
-    for number in range(2 * MAX_ENDED):
-        part = CellPart("cell", number + 1, earlier_done=3 * number, earlier_s=60 * number)
-        report = entry(number, "done", started=100 + 60 * number, seconds=60).report
-        log.add([LoggedRun(report._replace(run=report.run._replace(total=3, done=3, part=part)), 1)])
-    cell, failed = log.runs()
-    assert (cell.started, cell.done, cell.total, failed.id) == (100, 6 * MAX_ENDED, 6 * MAX_ENDED, "failed")
 
 
 def test_lost_runs_count_for_the_limit():
