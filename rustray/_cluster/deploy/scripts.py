@@ -52,7 +52,9 @@ on_each_machine() {
     # A step gets all GPUs only if it requests their number for each machine. So each number needs its own step.
     declare -A machines
     while read -r names _ _ resources; do
-        gpus=$(echo "${resources#*=}" | sed 's/([^)]*)//g' | tr , '\\n' | grep '^gpu:' | paste -sd , -)
+        # Slurm 22.05 refuses a type of GPU that the job has not named.
+        gpus=$(echo "${resources#*=}" | sed 's/([^)]*)//g' | tr , '\\n' |
+            awk -F: '$1 == "gpu" { count += $NF } END { if (count) print "gpu:" count }')
         machines[=$gpus]+=${names#*=},
     done < <(scontrol --details --oneliner show job $SLURM_JOB_ID | grep "^JobId=$SLURM_JOB_ID " |
         grep -o ' Nodes=[^ ]* CPU_IDs=[^ ]* Mem=[^ ]* GRES=[^ ]*')

@@ -28,7 +28,8 @@ import subprocess
 import sys
 import tempfile
 import threading
-from typing import Any, Dict, Iterator, List, Tuple
+from pathlib import Path
+from typing import Any, Dict, Iterator, List, Set, Tuple
 
 from rustray._base.system.shared_lock import SharedLock
 
@@ -42,6 +43,8 @@ WITHOUT_INDEX = (
 )
 
 Message = Dict[str, Any]
+Identity = Tuple[List[str], str]
+"""Some `source_hashes` of the laptop's package, and its summary."""
 
 
 class SetupError(Exception):
@@ -263,7 +266,8 @@ class PythonEnvironment:
     """A virtual environment with the laptop's packages, or the user's own environment, which is never changed.
 
     For the user's own environment, RustRay's missing dependencies are installed in the subfolder "additions". The file
-    "state.json" has the "stamp" of the laptop's packages, the "pins" that were tried, and the "missing" packages.
+    "state.json" has the "stamp" of the laptop's packages, the "pins" that were tried, the "missing" packages, and
+    the "refused" ones, for which the index has another project.
     """
 
     def __init__(self, request: Message) -> None:
@@ -302,14 +306,28 @@ class PythonEnvironment:
         """Carry out a `packages.InstallPlan`. Packages are never removed, so the user can add some by hand."""
         state = self._read_state()
         pins = plan["pins"]
+        identities = plan["identities"]
         new = [name for name in pins if state["pins"].get(name) != pins[name]]
+        if "refused" not in state:  # RustRay 0.12 has installed packages without a comparison
+            unchecked = (identities.keys() & state["pins"].keys()) - state["missing"].keys() - set(new)
+            new += [
+                name for name in unchecked if not is_same(identities[name], *describe(self._record(name)))
+            ]
+        by_hand = [name for name in state.get("refused", ()) if self._record(name)]
+        new = [name for name in new if name not in by_hand]
         if not os.path.exists(self.python):
             self._create()
         os.makedirs(self.folder, exist_ok=True)
         if new:
             send(note=f"installing {', '.join(new) if len(new) < 6 else f'{len(new)} packages'}")
         try:
-            failed = self._install([pins[name] for name in new if pins[name]])
+            with tempfile.TemporaryDirectory(dir=self.folder) as staging:
+                wanted = {name: pins[name] for name in new}
+                refused = self._compare(wanted, identities, staging)
+                if refused:
+                    state["pins"].update(dict.fromkeys(refused))
+                    self._refuse(refused, {**state, "refused": by_hand + refused})
+                failed = self._install(list(filter(None, wanted.values())))
             target = ["--target", f"{self.folder}/additions"] if self._request["python"] else []
             problem = self._pip(target, plan["additions"])
         except NoIndexError as error:
@@ -321,14 +339,53 @@ class PythonEnvironment:
                 f"Packages that this platform needs cannot be installed. {WITHOUT_INDEX}\n{problem}"
             )
         missing = {name: text for name, text in state["missing"].items() if name in pins and name not in new}
-        for name in [name for name in new if not pins[name] or pins[name] in failed]:
+        for name in [name for name in new if not wanted[name] or wanted[name] in failed]:
             origin = plan["origins"][name]
             missing[name] = [f"{pins[name] or name}{f' ({origin})' if origin else ''}", self._record(name)]
-        write(self._state, json.dumps({"stamp": self._stamp, "pins": pins, "missing": missing}).encode())
+        state = {"stamp": self._stamp, "pins": pins, "missing": missing, "refused": []}
+        write(self._state, json.dumps(state).encode())
 
-    def _record(self, name: str) -> List[str]:
+    def _compare(self, wanted: Dict[str, str], identities: Dict[str, Identity], staging: str) -> List[str]:
+        """Return the packages for which the index has another project. None of their code runs.
+
+        uv would run the setup.py of a package without a wheel. So its requirement in `wanted` becomes the archive that
+        was compared, or "" if there is none.
+        """
+        names = [name for name in wanted if name in identities]
+        options = "--no-build", "--no-compile-bytecode", "--target", staging
+        without_wheel = self._install([wanted[name] for name in names], *options)
+        refused = []
+        for name in names:
+            if wanted[name] not in without_wheel:
+                found = describe(self._record(name, staging))
+            else:
+                archive = os.path.join(staging, f"{name}.tar.gz")
+                version = re.escape(wanted[name].partition("==")[2])
+                try:
+                    write(archive, download(name, rf'href="([^"#]*-{version}\.tar\.gz)'))
+                except NoIndexError:
+                    wanted[name] = ""
+                    continue
+                wanted[name] = archive
+                found = describe_sources(archive)
+            if not is_same(identities[name], *found):
+                refused.append(name)
+        return refused
+
+    def _refuse(self, names: List[str], state: Message) -> None:
+        self._run_uv(["pip", "uninstall", "--python", self.python, *names])
+        write(self._state, json.dumps(state).encode())
+        raise SetupError(
+            f"The server's package index has another project under the name of your package: {', '.join(names)}. So "
+            "nothing was installed. If your package is private, set index-url in the server's ~/.config/pip/pip.conf "
+            "to your own index. Or install the right package on the server, and connect again: "
+            f"{self._find_uv()} pip install --python {self.python} PACKAGE"
+        )
+
+    def _record(self, name: str, folder: str = "") -> List[str]:
         """Return the metadata folders of a package. They change if the user installs the package by hand."""
-        paths = glob.glob(f"{glob.escape(self.folder)}/lib/*/site-packages/*.dist-info")
+        packages = glob.escape(folder) or f"{glob.escape(self.folder)}/lib/*/site-packages"
+        paths = glob.glob(f"{packages}/*.dist-info")
         return [
             path
             for path in paths
@@ -359,13 +416,13 @@ class PythonEnvironment:
                 f"program with the server's Python {platform.python_version()}.\n{output}"
             )
 
-    def _install(self, pins: List[str]) -> List[str]:
+    def _install(self, pins: List[str], *options: str) -> List[str]:
         """Install packages, and return those that have failed. uv installs all or none, so a group is then halved."""
         only_wheels = ["--no-build"] if len(pins) > 1 else []  # so a long build that fails runs only once
-        if not self._pip(["--no-deps", *only_wheels], pins):
+        if not self._pip(["--no-deps", *(options or only_wheels)], pins):
             return []
         half = len(pins) // 2
-        return self._install(pins[:half]) + self._install(pins[half:]) if half else pins
+        return self._install(pins[:half], *options) + self._install(pins[half:], *options) if half else pins
 
     def _pip(self, options: List[str], requirements: List[str]) -> str:
         """Run `uv pip install`. Return its output after a failure, or "". Raises NoIndexError."""
@@ -426,6 +483,51 @@ class PythonEnvironment:
         return self._uv or own
 
 
+def source_hashes(record: str) -> Set[str]:
+    """Return the hashes of the Python files in a RECORD. Scripts and empty files say nothing about a project."""
+    return set(re.findall(r"^[^.].*\.py,sha256=([\w-]+),[1-9]", record, re.MULTILINE))
+
+
+def describe(folders: List[str]) -> Tuple[Set[str], str]:
+    """Return the `source_hashes` and the metadata of an unpacked wheel. `folders` has its metadata folder."""
+    text = "".join(
+        Path(folder, name).read_text("utf-8", "replace")
+        for folder in folders
+        for name in ("METADATA", "RECORD")
+    )
+    return source_hashes(text), text
+
+
+def describe_sources(path: str) -> Tuple[Set[str], str]:
+    """Like `describe`, for a source distribution. Nothing is unpacked."""
+    import tarfile
+
+    hashes = set()
+    metadata = ""
+    with contextlib.suppress(tarfile.TarError), tarfile.open(path) as archive:
+        for member in archive:
+            file = archive.extractfile(member) if member.isfile() else None
+            if file and member.name.endswith(".py"):
+                hashes.add(
+                    base64.urlsafe_b64encode(hashlib.sha256(file.read()).digest()).decode().rstrip("=")
+                )
+            elif file and member.name.partition("/")[2] == "PKG-INFO":
+                metadata = file.read().decode(errors="replace")
+    return hashes, metadata
+
+
+def is_same(identity: Identity, hashes: Set[str], metadata: str) -> bool:
+    """Return whether a download is a build of the laptop's package.
+
+    The files are not enough. Compiled packages may have none, conda may list none, and two wheels of debugpy differ in
+    most of them.
+    """
+    own, summary = identity
+    if own and 2 * len(hashes.intersection(own)) >= len(own):
+        return True
+    return bool(summary) and f"Summary: {summary}" in map(str.strip, metadata.splitlines())
+
+
 def configured_index() -> str:
     """Return the URL of the package index that the server's user has set for uv or pip, or ""."""
     settings = configparser.RawConfigParser(strict=False)
@@ -441,19 +543,7 @@ def configured_index() -> str:
 def download_uv() -> bytes:
     """Return the newest uv for this platform from the package index. The server may have no pip."""
     import zipfile
-    from urllib import request
-    from urllib.parse import unquote, urljoin, urlsplit
 
-    index = urlsplit(configured_index() or "https://pypi.org/simple")
-    # urllib would take "USER:TOKEN@" for a part of the host. The token must reach no other host, and no error message.
-    site = f"{index.scheme}://{index.netloc.rpartition('@')[2]}"
-    page = f"{site}{index.path.rstrip('/')}/uv/"
-    passwords = request.HTTPPasswordMgrWithPriorAuth()
-    if index.username is not None:
-        passwords.add_password(
-            None, site, unquote(index.username), unquote(index.password or ""), is_authenticated=True
-        )
-    urlopen = request.build_opener(request.HTTPBasicAuthHandler(passwords)).open
     if sys.platform == "darwin":
         system = "macosx"
     elif platform.libc_ver()[0]:
@@ -464,17 +554,38 @@ def download_uv() -> bytes:
         rf'href="([^"#]*uv-(\d+)\.(\d+)\.(\d+)-py3-none-[^"#]*{system}[^"#]*_{platform.machine()}[^"#]*\.whl)'
     )
     try:
+        archive = zipfile.ZipFile(io.BytesIO(download("uv", link)))
+        return archive.read(next(name for name in archive.namelist() if name.endswith("scripts/uv")))
+    except (zipfile.BadZipFile, StopIteration) as error:
+        raise NoIndexError(f"The package index has sent a damaged uv. {WITHOUT_INDEX}") from error
+
+
+def download(project: str, link: str) -> bytes:
+    """Return the newest file whose link matches. The groups of `link` are the URL and the numbers of the version."""
+    from urllib import request
+    from urllib.parse import unquote, urljoin, urlsplit
+
+    index = urlsplit(configured_index() or "https://pypi.org/simple")
+    # urllib would take "USER:TOKEN@" for a part of the host. The token must reach no other host, and no error message.
+    site = f"{index.scheme}://{index.netloc.rpartition('@')[2]}"
+    page = f"{site}{index.path.rstrip('/')}/{project}/"
+    passwords = request.HTTPPasswordMgrWithPriorAuth()
+    if index.username is not None:
+        passwords.add_password(
+            None, site, unquote(index.username), unquote(index.password or ""), is_authenticated=True
+        )
+    urlopen = request.build_opener(request.HTTPBasicAuthHandler(passwords)).open
+    try:
         with urlopen(page, timeout=INDEX_TIMEOUT_S) as answer:
             wheels = re.findall(link + r"(?:#sha256=(\w+))?", answer.read().decode())
-        url, *_version, digest = max(wheels, key=lambda wheel: [int(part) for part in wheel[1:4]])
+        url, *_version, digest = max(wheels, key=lambda wheel: [int(part) for part in wheel[1:-1]])
         with urlopen(urljoin(answer.geturl(), url), timeout=INDEX_TIMEOUT_S) as answer:
             content = answer.read()
         if digest not in ("", hashlib.sha256(content).hexdigest()):
             raise ValueError("the file has the wrong checksum")
-        archive = zipfile.ZipFile(io.BytesIO(content))
-        return archive.read(next(name for name in archive.namelist() if name.endswith("scripts/uv")))
-    except Exception as error:  # urllib, http and zipfile have many classes of errors
-        raise NoIndexError(f"uv cannot be downloaded from {page}: {error}. {WITHOUT_INDEX}") from error
+        return bytes(content)
+    except Exception as error:  # urllib and http have many classes of errors
+        raise NoIndexError(f"{project} cannot be downloaded from {page}: {error}. {WITHOUT_INDEX}") from error
 
 
 if __name__ == "__main__":

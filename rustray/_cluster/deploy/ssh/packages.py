@@ -10,6 +10,7 @@ from importlib.metadata import Distribution
 from typing import TypedDict
 
 from rustray._base.runtime_env import versions
+from rustray._cluster.deploy.ssh import bootstrap
 
 REQUIREMENTS = (
     "PySyncObj==0.3.17",
@@ -31,6 +32,9 @@ REQUIREMENTS = (
     "xxhash>=3.4.1",
 )
 """The dependencies in pyproject.toml. RustRay may run from a folder, without metadata."""
+SAMPLED_FILES = 20
+PLACEHOLDERS = ("UNKNOWN", "Add your description here")
+"""Tools write these summaries, so they identify no project."""
 
 
 class InstallPlan(TypedDict):
@@ -41,6 +45,7 @@ class InstallPlan(TypedDict):
     origins: dict[str, str]  # for some packages, the probable reason why an index does not have them
     # Requirements that this machine may lack. They are installed with their dependencies.
     additions: list[str]
+    identities: dict[str, bootstrap.Identity]  # of the pins that are looked up by name
 
 
 def installed() -> dict[str, str]:
@@ -58,7 +63,7 @@ def installed() -> dict[str, str]:
 
 def stamp(packages: Mapping[str, str]) -> str:
     """Return a string that changes when a package is installed, upgraded or removed."""
-    return hashlib.sha256(repr([REQUIREMENTS, sorted(packages.values())]).encode()).hexdigest()
+    return hashlib.sha256(repr((REQUIREMENTS, sorted(packages.values()))).encode()).hexdigest()
 
 
 def plan(
@@ -90,10 +95,18 @@ def plan(
             needed_there |= {name} if is_there else set()
             if is_there and not is_here and name not in found:
                 additions.append(text)
-    result = InstallPlan(pins={}, origins={}, additions=list(dict.fromkeys(additions)))
+    result = InstallPlan(pins={}, origins={}, additions=list(dict.fromkeys(additions)), identities={})
     for name in sorted(found.keys() - (needed_here - needed_there)):
         result["pins"][name], result["origins"][name] = _pin(name, found[name])
+        if result["pins"][name].startswith(f"{name}=="):
+            result["identities"][name] = _identity(found[name])
     return result
+
+
+def _identity(package: Distribution) -> bootstrap.Identity:
+    hashes = sorted(bootstrap.source_hashes(package.read_text("RECORD") or ""))[:SAMPLED_FILES]
+    summary = package.metadata.get("Summary", "").strip()
+    return hashes, "" if summary in PLACEHOLDERS else summary
 
 
 def _pin(name: str, package: Distribution) -> tuple[str, str]:
@@ -122,4 +135,4 @@ def plan_for_existing(there: Mapping[str, str], present: Mapping[str, str]) -> I
         if (requirement.marker is None or requirement.marker.evaluate(dict(there)))
         and not requirement.specifier.contains(present.get(requirement.name, "0"), prereleases=True)
     ]
-    return InstallPlan(pins={}, origins={}, additions=missing)
+    return InstallPlan(pins={}, origins={}, additions=missing, identities={})

@@ -67,7 +67,7 @@ def test_machines_with_the_same_gpus_share_a_step(tmp_path: Path) -> None:
         srun='echo "$1 $2 $5$SLURM_GPUS_PER_TASK"',
     )
     assert sorted(process.stdout.splitlines()) == [
-        "--nodelist=a[1-2],b --nodes=3 --gres=gpu:a100:2",
+        "--nodelist=a[1-2],b --nodes=3 --gres=gpu:2",
         "--nodelist=c --nodes=1 --gres=gpu:1",
     ]
 

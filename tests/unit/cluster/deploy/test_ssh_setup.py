@@ -231,7 +231,9 @@ class Server:
         self.environment = bootstrap.PythonEnvironment(request)
         names = {pin.partition("=")[0]: pin for pin in pins}
         if not self.environment.is_current():
-            self.environment.update({"pins": names, "origins": dict.fromkeys(names, ""), "additions": []})
+            self.environment.update(
+                {"pins": names, "origins": dict.fromkeys(names, ""), "additions": [], "identities": {}}
+            )
         self.environment.report_missing()
         return self._capsys.readouterr().out
 
