@@ -175,6 +175,8 @@ def test_a_suspension_is_named_and_uses_up_no_retry(cluster: Cluster, tmp_path: 
     gate.wait_for_waiters(4, timeout=120)
     gate.open()
     rustray.get(retried)
+    shell("scontrol resume $(squeue --noheader --states=suspended --format=%i | paste -sd,)")
+    eventually(lambda: sum(node["Alive"] for node in rustray.nodes()) > 2)
 
 
 def test_options_that_no_machine_meets_still_raise(cluster: Cluster) -> None:

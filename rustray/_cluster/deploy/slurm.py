@@ -252,8 +252,9 @@ class Slurm(Launcher):
             self._sbatch("--test-only")
         except ClusterStartError:
             # The test also fails while the machines are drained. Only a real job shows whether the options are wrong.
+            # Slurm does not check the size of a job with --hold.
             with self._editing() as known:
-                _cancel(known, [self._submit(known, "--hold", "--mail-type=NONE")])
+                _cancel(known, [self._submit(known, "--mail-type=NONE")])
 
     def start(self, count: int, present: Collection[str]) -> None:
         self._hold = ""

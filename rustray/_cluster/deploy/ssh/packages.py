@@ -105,7 +105,7 @@ def plan(
 
 def _identity(package: Distribution) -> bootstrap.Identity:
     hashes = sorted(bootstrap.source_hashes(package.read_text("RECORD") or ""))[:SAMPLED_FILES]
-    summary = package.metadata.get("Summary", "").strip()
+    summary = str(package.metadata.json.get("summary", "")).strip()
     return hashes, "" if summary in PLACEHOLDERS else summary
 
 
