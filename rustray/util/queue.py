@@ -16,6 +16,7 @@ from rustray._base.errors import ActorDiedError, GetTimeoutError, OptionError, R
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.api.core import cancel, get, kill, remote, wait
 from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import current_or_none
 
 __all__ = ["Empty", "Full", "Queue"]
 
@@ -244,6 +245,8 @@ class QueueActor:
 
     async def get(self, timeout: float | None) -> tuple[object, ...]:
         """Remove the first item and return (item,), or () if there was none within `timeout` seconds."""
+        if (session := current_or_none()) and (call := session.hooks.running()):
+            call.ends_with_caller = True  # otherwise it would take an item that nobody receives
         if not await _wait_until(self._takers, lambda: bool(self._items), timeout):
             return ()
         item = self._items.popleft()

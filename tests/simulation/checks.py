@@ -13,6 +13,7 @@ from rustray._cluster.scheduler import events
 from rustray._runtime.client.actors import ActorChannel
 from rustray._runtime.client.records import Task
 from tests.simulation.clients import error_text
+from tests.simulation.ends import Ends
 from tests.support import invariants
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ class Checks:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self.ends = Ends(cluster)
         self.leases: set[int] = set()
         self.epochs: set[int] = set()
         self.written: dict[bytes, SimulatedDriver] = {}
@@ -92,6 +94,7 @@ class Checks:
 
     def on_submitted(self, session: Session, task: Task) -> None:
         self.submitted[session.client, task.number] = task
+        self.ends.on_submitted(session.client, task)
         if task.retries == 0:
             self._once.add((session.client, task.number))
 
@@ -104,6 +107,7 @@ class Checks:
             details = f"started on {worker.loop.name} after {before}"
             self._cluster.fail(f"task {client:x}:{number} must not be repeated, but {details}")
         before.append(worker.loop.name)
+        self.ends.on_started(worker, client, number)
 
     def on_published(self, client: int, number: int, ok: bool, payload: Any) -> None:
         key = client, number
@@ -120,6 +124,8 @@ class Checks:
                     f"{client:x} received an answer of an old incarnation of {target.id.hex()}"
                 )
             self._seen[client, target.id] = incarnation
+        if not ok and isinstance(target, ActorChannel):
+            self.ends.on_call_failed(client, number, result)
         if not ok and self._cluster.calm:
             self._check_error(result)
 
@@ -205,6 +211,7 @@ class Checks:
             yield from self._actors(head)
             yield from self._workers(head)
             yield from self._replicas()
+            yield from self.ends.lost_calls(head)
         invariants.check(head.scheduler)
 
     def _links(self, head: Head) -> Iterator[str]:

@@ -61,6 +61,9 @@ class _Reactor:
         self._loop.remove_reader(connection.fd)
         connection.close()
 
+    def tick_soon(self) -> None:
+        pass  # the ticks never slow down
+
     def tick_by(self, when: float) -> None:
         self._loop.call_at(when, self._on_tick)
 
@@ -208,6 +211,7 @@ class Session:
     def _on_tick(self) -> None:
         if not self.ended:
             self.leases.tick(self.loop.time())
+            self.actors.send_lasting()
             if self.tasks.waiting:
                 unfinished = [task for task, _done in self.tasks.waiting.values()]
                 check_tasks([*self.leases.classes(), *self.actors.channels()], {}, unfinished)
@@ -273,6 +277,7 @@ class Session:
     def close(self) -> None:
         """The process ends, so its descriptors are closed."""
         self.ended = SessionError("the process ends")
+        self.cluster.checks.ends.on_caller_ended(self.client)
         for connection in [*self.reactor.connections, self.node]:
             while connection.fds:
                 self.cluster.kernel.close(connection.fds.popleft())

@@ -156,7 +156,9 @@ class SimulatedDriver:
             return
         random = self.random
         deeds = (self._submit, self._submit, self._submit, self._create, self._call, self._call, self._put)
-        random.choice((*deeds, self._call_named, self._kill, self._drop, self._submit_calling))()
+        random.choice(
+            (*deeds, self._call_named, self._kill, self._drop, self._submit_calling, self._call_and_leave)
+        )()
         self.loop.call_later(random.expovariate(2.0), self._act)
 
     def _submit(self) -> None:
@@ -200,7 +202,7 @@ class SimulatedDriver:
         name = f"name{random.randint(0, 3)}" if random.random() < 0.4 else ""
         complete = random.random() < 0.8
         args = _constructor(random.uniform(0.001, 0.5), random.random() < 0.05)
-        detached = random.random() < 0.25  # a detached actor never ends, so it must not use a slot
+        detached = random.random() < 0.35  # a detached actor never ends, so it must not use a slot
         spec = {
             "name": "Actor",
             "registered": name,
@@ -211,7 +213,7 @@ class SimulatedDriver:
             "resources": {"CPU": 0.0 if detached else random.choice((0.0, 0.0, 1.0))},
             "runtime_env": None,
             "env_key": b"",
-            "handle": HANDLE,
+            "handle": {**HANDLE, "detached": detached},
             "code": b"",
             "concurrency": 1,
             "groups": {},
@@ -272,6 +274,15 @@ class SimulatedDriver:
             actor, spec = self.random.choice(list(self.actors.items()))
             self.call(actor, spec["handle"])
 
+    def _call_and_leave(self) -> None:
+        """Queue long calls of a detached actor, which may still be starting. End before the last of them begins."""
+        assert self.session is not None
+        for actor, spec in self.actors.items():
+            if spec["detached"] and not self.finishing and self.random.random() < 0.5:
+                for _ in range(4):
+                    self.session.call(self.channel(actor, spec["handle"]), ("run", 0.5, None), 0, _nothing)
+                self.loop.call_later(self.random.uniform(0.0, 1.2), self.leave)
+
     def _call_named(self) -> None:
         """Call an actor by its name."""
         assert self.session is not None
@@ -296,7 +307,7 @@ class SimulatedDriver:
         for actor in list(self.actors):
             spec = self.actors[actor]
             channel = self.channel(actor, spec["handle"])
-            if not channel.unanswered and self.random.random() < 0.3:
+            if not channel.unanswered and self.random.random() < 0.6:
                 del self.actors[actor]
                 self.session.objects.entries.pop(actor, None)
                 self.session.objects.on_forgotten.pop(actor)()

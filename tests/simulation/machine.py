@@ -261,6 +261,7 @@ class Store:
             lost=lambda _oids: [],
             hold_for=lambda *_fields: (),
             has_declared=lambda _client: False,
+            is_awaited=lambda _client: False,
             describe_clients=lambda _describe: None,
             stats=lambda: {"capacity": 0},
         )

@@ -39,6 +39,7 @@ class _Lease:
         self.client = client
         self.connection = connection
         self.page = page
+        self.deposit: RunTasks | None = None
 
 
 class SimulatedWorker:
@@ -64,7 +65,7 @@ class SimulatedWorker:
         self.session.client = client
         self.session.on_end = lambda: self.die(1)
         on = self.session.handlers.on
-        on(client_node.Serve, lambda message: self._on_serve(message.lease, message.client))
+        on(client_node.Serve, self._on_serve)
         on(client_node.HostActor, lambda message: self._on_host(message.actor, message.spec))
         on(client_node.Terminate, lambda _message: self._on_terminate())
         on(client_node.ClassesUnused, lambda _message: None)
@@ -101,11 +102,14 @@ class SimulatedWorker:
     def _on_welcome(self) -> None:
         self.job = self.session.info["job"]
 
-    def _on_serve(self, lease: int, client: int) -> None:
+    def _on_serve(self, serve: client_node.Serve) -> None:
         kernel = self.cluster.kernel
         connection = Connection(kernel.socket(self.session.fd()), FromSubmitter)
-        at = _Lease(lease, client, connection, LeasePage.received(self.session.fd(), writable=True))
-        self.leases[lease] = at
+        at = _Lease(
+            serve.lease, serve.client, connection, LeasePage.received(self.session.fd(), writable=True)
+        )
+        at.deposit = serve.calls
+        self.leases[serve.lease] = at
         self.session.reactor.add(
             connection, lambda messages: self._on_messages(at, messages), lambda: self._on_closed(at)
         )
@@ -149,6 +153,7 @@ class SimulatedWorker:
     # -- messages of clients
 
     def _on_messages(self, lease: _Lease, messages: list[FromSubmitter]) -> None:
+        lease.deposit = None
         for message in messages:
             match message:
                 case RunTasks() if self.blocked and self.actor is None:
@@ -182,7 +187,10 @@ class SimulatedWorker:
 
     def _on_closed(self, lease: _Lease) -> None:
         self.leases.pop(lease.number, None)
-        self.queue = deque(at for at in self.queue if at[0] is not lease)
+        if self.actor is None:
+            self.queue = deque(at for at in self.queue if at[0] is not lease)
+        elif lease.deposit is not None:
+            self._on_messages(lease, [lease.deposit])
 
     # -- running
 

@@ -34,6 +34,8 @@ class HostedActors:
     _store: StoreService
     _head: Callable[[NodeToHead], None]
     hosted: dict[bytes, WorkerProcess] = field(default_factory=dict)
+    _unreferenced: dict[bytes, WorkerProcess] = field(default_factory=dict)
+    """The actors without handles that still own tasks whose results other processes need."""
     _last_channel: int = -1
     """Number of the last connection to an actor. It is negative, because leases have positive numbers."""
 
@@ -77,7 +79,7 @@ class HostedActors:
         local = self._clients.connected.get(client)
         if local is not None:
             local.awaited.pop(actor, None)
-        serve = client_node.Serve(self._last_channel, client, {})
+        serve = client_node.Serve(self._last_channel, client, {}, calls=message.calls)
         self._leases.open_lease_channel(worker, serve, client_node.ActorConnected(actor, worker.client))
 
     # -- hosted actors ---------------------------------------------------------------------------------
@@ -156,11 +158,21 @@ class HostedActors:
         if worker is None:
             return
         if message.how == "when_idle":
-            self._clients.send(worker.client, client_node.ExitWhenIdle())
+            self._unreferenced[message.actor] = worker
+            self.tick()
         elif message.how == "terminate":
             self._pool.terminate(worker, ExitKind.ACTOR_KILLED, message.reason)
         else:
             self._pool.kill(worker, ExitKind.ACTOR_KILLED, message.reason)
+
+    def tick(self) -> None:
+        """End the actors without handles, unless other processes wait for their tasks."""
+        for actor, worker in list(self._unreferenced.items()):
+            if worker.exited or not self._store.ledger.is_awaited(worker.client):
+                del self._unreferenced[actor]
+                self._clients.send(worker.client, client_node.ExitWhenIdle())
+            elif not worker.blocked:  # these tasks may need its CPUs
+                self._leases.on_slot_lent(client_node.SlotLent(lent=True), worker.client)
 
     def on_over(self, actor: bytes) -> None:
         """The actor has ended and does not restart."""

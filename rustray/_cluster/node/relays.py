@@ -43,6 +43,7 @@ class _Relay:
     written: int = 0  # bytes that the local process has accepted since the last `RelayCredit`
     reported: int = 0  # number of the last started task that the other node knows
     ended: bool = False  # the relay ends after `to_write`, or the worker has closed its socket
+    is_orphan: bool = False  # the client has closed its socket, and the relay ends after `to_write`
     last_message: NodeToClient | None = None  # sent to the client at the end
 
 
@@ -95,6 +96,10 @@ class Relays:
         relay = _Relay(self._last, node, ours, LeasePage(page, writable=True), NO_CLIENT, worker)
         self._add(relay)
         self._neighbours.send(node, OpenRelay(relay.number, client, message))
+        if self._neighbours.is_down(
+            node
+        ):  # an actor then runs the calls that the client has left with the head
+            self._close(relay)
         return relay.number, theirs.detach(), page
 
     def end(self, number: int, last_message: NodeToClient | None) -> None:
@@ -201,6 +206,8 @@ class Relays:
             self._loop.remove_writer(relay.sock.fileno())
             if relay.ended and relay.client:
                 self._end_for_client(relay)
+            elif relay.is_orphan:
+                self._close(relay)
 
     def _write(self, relay: _Relay) -> bool:
         """Write the received data to the socket. Return False if a part is left."""
@@ -237,7 +244,9 @@ class Relays:
         if relay is None:
             return
         if not relay.client:
-            self._close(relay)
+            relay.is_orphan = True  # an actor still runs the calls in `to_write`
+            if not relay.to_write:
+                self._close(relay)
             return
         relay.page.begin(message.started)
         relay.ended = True

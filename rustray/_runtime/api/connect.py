@@ -70,6 +70,8 @@ IGNORED_INIT = frozenset(
     system_reserved_cpu system_reserved_memory _cgroup_path""".split()
 )
 """Arguments of `ray.init` that have no effect here. They are accepted so that programs for Ray work."""
+DELIVER_S = 30.0
+"""Seconds for which a program that ends waits until the actors that outlive it have taken its calls."""
 
 _server: processes.StartedProcess | processes.AdoptedServer | JobCluster | None = None
 _must_keep_server: Callable[[], bool] | None = None
@@ -573,7 +575,8 @@ def shutdown(_exiting_interpreter: bool = False) -> None:
         _server = _must_keep_server = None
         try:
             if session is not None:
-                session.close()
+                cluster_stays = server is None or session.info.get("on_gateway")
+                session.close(DELIVER_S if cluster_stays else 0.0)
         finally:
             # It would be simpler to unset the session before it closes. But then the thread that follows a background
             # cell fails while the session can still send. That thread stops its cell after any error. So a restart of

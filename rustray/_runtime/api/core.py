@@ -10,6 +10,7 @@ from __future__ import annotations
 import inspect
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar, Unpack, overload
 
 from rustray._base.errors import OptionError, RustRayError
@@ -24,7 +25,7 @@ from rustray._base.wire.security import split_address
 from rustray._integrations.autoreload import update_on_reload
 from rustray._pickling import serialization
 from rustray._runtime.api import named_values
-from rustray._runtime.api.actors import ActorClass, ActorHandle, ActorProxy
+from rustray._runtime.api.actors import ActorClass, ActorHandle, ActorProxy, look_up
 from rustray._runtime.api.functions import RemoteFunction
 from rustray._runtime.client.cancellation import Stop, Stopped, finish_stop, unfinished_tasks
 from rustray._runtime.client.objects import ObjectRef, is_owned, task_of
@@ -559,8 +560,9 @@ def get_actor(name: str, namespace: str | None = None) -> ActorHandle:
     session = auto_init()
     name = option_checks.text("name", name)
     namespace = option_checks.text_or_none("namespace", namespace or None) or session.info["namespace"]
-    actor, handle = session.requests.query(FindActor(name, namespace))
-    return ActorHandle.of(session, actor, handle, weak=True)
+    found = look_up(session, partial(session.requests.query, FindActor(name, namespace)))
+    assert found is not None
+    return ActorHandle.of(session, found._entry.id, found._handle, weak=True)
 
 
 def nodes() -> list[dict[str, Any]]:

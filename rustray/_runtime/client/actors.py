@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import socket
 from collections import deque
 from collections.abc import Callable, Container, Sequence
 from enum import Enum
 from functools import partial
+from itertools import takewhile
 
 from rustray._base import logs
 from rustray._base.errors import ActorDiedError, ActorUnavailableError, error_packing
@@ -26,6 +28,7 @@ from rustray._base.wire.messages.client_node import (
 from rustray._base.wire.messages.specs import HandleSpec, Position
 from rustray._base.wire.messages.tasks import (
     Call,
+    CallRetried,
     CancelTask,
     ItemsTaken,
     RunTasks,
@@ -35,6 +38,7 @@ from rustray._base.wire.messages.tasks import (
     ToSubmitter,
 )
 from rustray._base.wire.page import LeasePage
+from rustray._pickling.serialization import serialize
 from rustray._runtime.client import clock, losses
 from rustray._runtime.client.actor_target import ActorTarget, KeepAlive, Method, call_name, group_of
 from rustray._runtime.client.borrowing import Sharing
@@ -54,6 +58,8 @@ from rustray._runtime.client.task_queue import BATCH, MAX_FRAME_BYTES
 from rustray._runtime.client.tasks import Tasks, is_retried_on
 
 MAX_IN_FLIGHT = 4096
+CONFIRM_S = 0.05
+"""Seconds after which an actor without a confirmed hold is looked up again."""
 
 
 class ChannelState(Enum):
@@ -77,6 +83,9 @@ class ActorChannel:
     order, calls without all arguments wait in `incomplete` instead. A sent call is in `in_flight` until its result
     arrives.
 
+    The actor `is_lasting` if it can outlive this process. Its calls must then not depend on this process: each tick
+    sends all calls that are ready, and the actor gets its own holds on their arguments.
+
     If the actor's process dies, `max_task_retries` decides which calls are retried. The other calls fail as soon as the
     node reports whether the actor restarts (ActorUnavailableError) or not (ActorDiedError).
     """
@@ -91,6 +100,7 @@ class ActorChannel:
         self.name: str = handle["name"]
         self.is_internal = is_internal_code(self.name)
         self.is_counted = not self.is_internal
+        self.is_lasting = not self.is_internal and (handle.get("detached") or self.id not in actors.owned)
         self.concurrent: bool = handle["concurrent"]
         self._out_of_order: bool = handle["out_of_order"]
         self.limits: dict[str, int] = handle["limits"]
@@ -98,6 +108,7 @@ class ActorChannel:
         self.queue: deque[Task] = deque()
         self.incomplete: dict[int, Task] = {}
         self.in_flight: dict[int, Task] = {}
+        self.deposited: list[Task] = []  # see `ConnectActor.calls`
         self._interrupted: list[Task] = []
         """Started calls of a dead process, until the node reports whether the actor restarts."""
         self._retried: set[int] = set()
@@ -126,8 +137,10 @@ class ActorChannel:
         queue.append(task)
         if not self.in_flight or self.concurrent or len(queue) >= BATCH or task.cancelled:
             self.dispatch()
+        if self.is_lasting and queue:
+            self._actors.reactor.tick_soon()
 
-    def dispatch(self) -> None:
+    def dispatch(self, limit: float = MAX_IN_FLIGHT) -> None:
         with self._actors.reactor.shield, self._lock:
             if self.dead is not None:
                 self.queue.extend(self.incomplete.values())
@@ -141,16 +154,18 @@ class ActorChannel:
                     self._fail_queue()
                 elif self.queue:
                     self._connect()
+                if self.deposited and not self.queue:
+                    self._deposit()  # now, because this channel may be gone before the next tick
             elif self._state is OPEN:
-                self._send_queue(self._connection)
+                self._send_queue(self._connection, limit)
             self.keep_alive.switch(bool(self.in_flight or self.queue or self._interrupted or self.incomplete))
 
-    def _send_queue(self, connection: Connection) -> None:
+    def _send_queue(self, connection: Connection, limit: float) -> None:
         queue = self.queue
         in_flight = self.in_flight
         batch: list[Call] = []
         size = 0
-        while queue and len(in_flight) < MAX_IN_FLIGHT:
+        while queue and len(in_flight) < limit:
             task = queue[0]
             if task.state is WAITING:
                 if not self._out_of_order:
@@ -161,7 +176,7 @@ class ActorChannel:
                 continue  # it was cancelled, or an argument has failed
             task.move(SENT, self)
             in_flight[task.number] = task
-            batch.append(task.call())
+            batch.append(self._call_of(task) if task.pins or task.retry_exceptions else task.call())
             size += task.weight
             if size >= MAX_FRAME_BYTES:
                 connection.send([RunTasks(batch, self._actors.tasks.project.packed)])
@@ -169,6 +184,38 @@ class ActorChannel:
                 size = 0
         if batch:
             connection.send([RunTasks(batch, self._actors.tasks.project.packed)])
+
+    def _call_of(self, task: Task) -> Call:
+        """Return a call with all that the actor needs to finish it without this process. The caller has the lock."""
+        call = task.call()
+        if self.is_lasting and (held := _objects_of(task)):
+            call.held = held
+            self._actors.sharing.hold_for(self.worker, held)
+        if task.retry_exceptions and not self._out_of_order:
+            call.retries = task.retries
+            call.retry_exceptions = serialize(task.retry_exceptions).pickle
+        return call
+
+    def hand_over(self) -> None:
+        """Let no call that is ready stay only in this process. The caller has the lock.
+
+        While the actor starts, the head keeps a copy of the first calls. It cannot hold objects for them.
+        """
+        self.dispatch(math.inf)
+        if self._connection is None:
+            self._deposit()
+
+    def _deposit(self) -> None:
+        unfinished = (task for task in self.queue if not task.ended)
+        ready = list(takewhile(lambda task: task.state is QUEUED and not _objects_of(task), unfinished))
+        if ready != self.deposited:
+            self.deposited = ready
+            calls = RunTasks(list(map(self._call_of, ready)), self._actors.tasks.project.packed)
+            self._actors.send(ConnectActor(self.id, self.worker, calls=calls))
+
+    @property
+    def has_backlog(self) -> bool:
+        return self._connection is not None and self._connection.backlog
 
     def _fail_queue(self) -> None:
         """Fail the calls that must not wait for the restarted actor. The caller has the lock."""
@@ -297,6 +344,9 @@ class ActorChannel:
             self._page = page
             self.worker = worker
             self._actors.reactor.add(connection, self._on_messages, lambda: self._on_closed(connection))
+            if self.is_lasting:
+                self.deposited = []
+                connection.send([RunTasks([])])  # the actor discards the copy from the head
             self.dispatch()
             self._retried.clear()
 
@@ -351,6 +401,9 @@ class ActorChannel:
                         self._on_done(message)
                     case StreamItem() if task := in_flight.get(message.number):
                         actors.tasks.take_item(task, message, self.worker)
+                    case CallRetried() if task := in_flight.get(message.number):
+                        actors.sharing.hold_for(self.worker, list(message.borrowed))
+                        actors.tasks.count_retry(task, message.error)
                     case TaskNotice():
                         actors.on_output(in_flight.get(message.number), message.notice, self.name)
                     case Invalid():
@@ -418,6 +471,11 @@ class ActorChannel:
         for task in cancelled:
             self._actors.tasks.fail(task, losses.cancelled(task))
 
+    def abandon(self) -> None:
+        """Release the socket in a forked child. Otherwise the actor would not notice the end of this process."""
+        if self._connection is not None and not self._connection.closed:
+            self._connection.abandon()
+
     def disconnect(self) -> None:
         """Close the connection, and forget the calls that were sent. The caller has the lock."""
         self._state = RELEASED
@@ -428,6 +486,11 @@ class ActorChannel:
             self._actors.reactor.remove(connection)
             self._page.close()
             self._page = None
+
+
+def _objects_of(task: Task) -> list[bytes]:
+    """Return the objects that a call needs from the node. A small argument is in the message, but may contain refs."""
+    return [entry.id for pin in task.pins for entry in (pin, *pin.contains) if entry.known]
 
 
 class Actors:
@@ -456,7 +519,7 @@ class Actors:
         self.show_restart: Callable[[str], None] = lambda _line: None  # only a notebook shows the line
         self._hooks = hooks
         self._channels: dict[bytes, ActorTarget] = {}
-        self._owned: set[bytes] = set()
+        self.owned: set[bytes] = set()
         self.cell_options: dict[bytes, ActorOptions] = {}
         """The options of the actors that `%%actor` has created, until this process kills or forgets them."""
         self._weak: dict[bytes, Entry] = {}
@@ -512,7 +575,7 @@ class Actors:
         """Create the entry of a new actor. It keeps the constructor's arguments for a restart."""
         entry = self.objects.actor_entry(actor, owned=True)
         with self.lock:
-            self._owned.add(actor)
+            self.owned.add(actor)
             self.objects.unread_errors.on_handle_created(entry)
             self.sharing.publish_new(entry, arguments)
         return entry
@@ -525,6 +588,26 @@ class Actors:
                 self.objects.unread_errors.dismiss_actor(channel.key)
         channel.kill(no_restart)
 
+    def is_held(self, entry: Entry) -> bool:
+        """Return whether a new handle from a look-up by name keeps its actor alive.
+
+        No other process has held the actor for this one, so the last handle may have been released before. The node
+        then has no value for the entry, and the head will soon know that the actor has ended.
+        """
+        if self.objects.entries.get(entry.id) is not entry:
+            return True  # this process is the actor
+        self.objects.want([entry])
+        return self.reactor.wait(entry, CONFIRM_S)
+
+    def send_lasting(self) -> list[ActorChannel]:
+        """Send the calls that must survive this process, and return their channels. Called in each tick."""
+        lasting = [one for one in self.channels() if isinstance(one, ActorChannel) and one.is_lasting]
+        for channel in lasting:
+            if channel.queue:
+                with self.lock:
+                    channel.hand_over()
+        return lasting
+
     def _dismiss_calls(self, channel: ActorTarget) -> None:
         """The actor ends on purpose, so its unfinished calls need no report. The caller has the lock."""
         for task in channel.unfinished():
@@ -534,9 +617,9 @@ class Actors:
 
     def on_freed(self, oid: bytes) -> bool:
         """An object has no references left. If it is an actor of this process, end it and return True."""
-        if oid not in self._owned:
+        if oid not in self.owned:
             return False
-        self._owned.discard(oid)
+        self.owned.discard(oid)
         self.send(ActorUnreferenced(oid))
         return True
 
@@ -569,7 +652,7 @@ class Actors:
     def on_dead(self, message: ActorDead) -> None:
         actor = message.actor
         with self.lock:
-            if actor in self._owned:
+            if actor in self.owned:
                 self.sharing.release_contents(actor)  # the arguments of its constructor
             if message.error is None:
                 self.objects.unread_errors.dismiss_actor(actor)

@@ -138,6 +138,14 @@ class ObjectTable:
         self.entries[oid] = entry
         return entry
 
+    def take_hold(self, oid: bytes) -> Entry:
+        """Count a reference to an object on which another process has counted a hold for this process."""
+        with self.lock:
+            entry = self.entries.get(oid) or self.enter(oid)
+            entry.held += 1
+            entry.count += 1
+        return entry
+
     def _remove(self, entry: Entry) -> None:
         if self.entries.get(entry.id) is entry:
             del self.entries[entry.id]
@@ -284,13 +292,7 @@ class ObjectTable:
         """
         with self.lock:
             if contains:
-                inner = []
-                for oid in contains:
-                    child = self.entries.get(oid) or self.enter(oid)
-                    child.held += 1
-                    child.count += 1
-                    inner.append(child)
-                before, entry.contains = entry.contains, tuple(inner)
+                before, entry.contains = entry.contains, tuple(map(self.take_hold, contains))
                 self.unpin(before)  # the references in an earlier value, if the task ran again
             if state == BLOCK:
                 # The worker counts the hold of this process only once, even if the object is created again.

@@ -252,6 +252,12 @@ class Reactor:
         except OSError:
             pass  # already awake, or closed
 
+    def tick_soon(self) -> None:
+        """Let the next tick come within `TICK_S`, also after a quiet time. Any thread may call this."""
+        if not self._tick_timer.has_news:
+            self._tick_timer.has_news = True
+            self.wake()
+
     def _drain_wake(self, _events: int) -> None:
         try:
             while os.read(self._wake_reader, 512):

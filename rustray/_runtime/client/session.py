@@ -24,6 +24,7 @@ from rustray._runtime.client import clock, objects
 from rustray._runtime.client.actors import Actors
 from rustray._runtime.client.backend import Backend
 from rustray._runtime.client.borrowing import Sharing
+from rustray._runtime.client.delivery import deliver_calls
 from rustray._runtime.client.describe import TaskDescriber
 from rustray._runtime.client.node_link import ClientInfo, HeadContact, NodeLink, Requests, UserWaits
 from rustray._runtime.client.objects import ObjectRef, ObjectTable
@@ -241,11 +242,11 @@ class Session:
         self.link.ended = SessionError.forked(self.link.pid)
         self.backend.abandon()
 
-    def close(self) -> None:
-        """Leave the cluster. Pending objects fail with SessionError."""
+    def close(self, deliver_s: float = 0.0) -> None:
+        """Leave the cluster. Pending objects fail with SessionError. `deliver_s` is the limit of `deliver_calls`."""
         self._call_all([self.objects.unread_errors.flush])
         if self.ended is None:
-            self._call_all(self.on_leave)
+            self._call_all([partial(deliver_calls, self, deliver_s), *self.on_leave])
             self.closed = True
             self.backend.send_rest()
             self.end(

@@ -54,11 +54,12 @@ class Stream(Waiters):
         self._refs: deque[ObjectRef] = deque()
         self._dropped = False
         self._received = 0  # a retried task sends only the later values
+        self.digest = b""  # of the received values: see `Streamed.digest`
         self.ended = False
 
     @property
     def wanted(self) -> Streamed:
-        return Streamed(self._ahead, self._received, self._gathered)
+        return Streamed(self._ahead, self._received, self._gathered, self.digest)
 
     @property
     def ready(self) -> bool:

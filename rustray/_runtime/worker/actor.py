@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import enum
 import inspect
@@ -25,6 +26,7 @@ from rustray._runtime.api.actors import restore_class_name
 from rustray._runtime.client.actor_target import CALL, READY, TERMINATE, call_name, group_of
 from rustray._runtime.client.records import Entry, OutputChannel, Running
 from rustray._runtime.client.snapshots import ReceivedCode
+from rustray._runtime.client.tasks import first_error, includes_error, results_of
 from rustray._runtime.worker import local_modules
 from rustray._runtime.worker.channel import ResultSender, Submitter, running
 from rustray._runtime.worker.executor import ArgumentLost, Exit, TaskExecutor, arguments_text, cancellation
@@ -284,6 +286,16 @@ class ActorHost:
                         return True
         return self._calls.cancel(channel, number)
 
+    def cancel_abandoned(self) -> None:
+        """Cancel the calls that would take something for a caller that has ended. All its other calls run."""
+        for task in self.concurrent():
+            if (
+                task.ends_with_caller
+                and isinstance(channel := task.channel, ResultSender)
+                and channel.connection.closed
+            ):
+                self.cancel(channel, task.number)
+
     def answer_cancelled(self, channel: Submitter, call: Call) -> None:
         channel.answer(TaskAnswer(call.number, cancellation(call_name(self.name, call.method))), 0.0)
         channel.flush()
@@ -366,6 +378,16 @@ class ActorHost:
                 asyncio.get_event_loop().run_until_complete(result)
         except BaseException:  # the process must end in any case
             traceback.print_exc()
+
+
+def retried_error(call: Call, task: Running, answer: TaskAnswer) -> bytes | None:
+    """Return the error of a call if its option `retry_exceptions` includes it."""
+    error = first_error(results_of(answer.outcome))
+    if error and not task.is_cancelled:
+        with contextlib.suppress(Exception):  # only the caller can import the types, so it decides
+            if includes_error(serialization.deserialize(call.retry_exceptions), error):
+                return error
+    return None
 
 
 class Threads(ConcurrentCalls):

@@ -25,6 +25,7 @@ from rustray._base.wire.messages.tasks import (
     Outcome,
     Pickled,
     Printed,
+    RunTasks,
     Several,
     Streamed,
     StreamItem,
@@ -37,6 +38,7 @@ from rustray._base.wire.messages.tasks import (
     size_of,
 )
 from rustray._base.wire.page import LeasePage
+from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.process_context import UNCHANGED, Changes
 from rustray._runtime.client.records import Entry, Running, WorkerHooks
 from rustray._runtime.console.repeated_warnings import warning_category
@@ -96,6 +98,9 @@ class ResultSender:
     """Called before results are sent. Reports large results to the node."""
     taken: dict[int, int] = field(default_factory=dict)
     """How many values of each generator were taken, by the number of its task."""
+    arguments: dict[int, list[ObjectRef]] = field(default_factory=dict)
+    """The objects that this process holds for each unanswered call: see `Call.held`."""
+    deposit: RunTasks | None = None  # see `ConnectActor.calls`
     function: bytes = b""  # the key of the function of a lease
     name: str = ""  # the name of this function
     process_context: Changes = UNCHANGED
@@ -133,6 +138,8 @@ class ResultSender:
     def answer(self, answer: TaskAnswer, spent: float) -> None:
         if self.taken:
             self.taken.pop(answer.number, None)
+        if self.arguments:
+            self.arguments.pop(answer.number, None)
         self._run_times.append(spent)
         self._results.append(answer)
         self._delay += spent
@@ -267,6 +274,15 @@ class Inbox(Waiters):
 
     def drop(self, channel: ResultSender) -> None:
         self._remove(lambda sender: sender is channel)
+
+    def retry(self, channel: ResultSender, call: Call, has_other_callers: bool) -> None:
+        """Queue a call again, before the later calls of its caller. Other callers go first, since it may need them."""
+        with self.lock:
+            if not has_other_callers:
+                self.queue.appendleft((channel, call))
+                return
+            later = self._remove(lambda sender: sender is channel)
+            self.queue.extend([(channel, call), *later])
 
     def _remove(self, selects: Callable[[ResultSender], bool]) -> list[tuple[ResultSender, Call]]:
         with self.lock:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sized
 from dataclasses import dataclass, field
 
 from rustray._base.errors import ObjectLostError, OptionError, RustRayError
+from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model import ids
 from rustray._base.model.option_checks import type_text
 from rustray._base.text import counted
@@ -26,6 +27,7 @@ from rustray._base.wire.messages.tasks import (
     TaskFailure,
 )
 from rustray._pickling import serialization
+from rustray._pickling.serialization.hashing import fast_hash
 from rustray._runtime.client.records import INLINE_LIMIT, Running, packed_size
 from rustray._runtime.client.session import Session
 from rustray._runtime.worker.channel import Submitter
@@ -43,6 +45,8 @@ class Results:
     _task: Running
     _returns: Returns
     _inline_limit: float = INLINE_LIMIT
+    _may_be_retried: bool = False
+    _digest: bytes = b""  # see `Streamed.digest`
     count: int = 0  # the number of values that the task has yielded
     packed: list[Result] = field(default_factory=list)  # the yielded values that will be in the answer
 
@@ -78,10 +82,14 @@ class Results:
         task = self._task
         self.count += 1
         if isinstance(returns, Streamed):
-            if position >= returns.skip:
-                oid = ids.make_stream_id(self._channel.client, task.number, position)
-                result = self._pack(value, f"the result of {task.name}()", oid)
-                self._channel.send_item(StreamItem(task.number, position, result))
+            packed = serialization.serialize(value, f"the result of {task.name}()")
+            if self._may_be_retried or position < returns.skip:
+                self._digest = _extended(self._digest, packed)
+            if position < returns.skip:
+                return self.count == returns.skip and self._digest != returns.digest
+            result = self._result(packed, ids.make_stream_id(self._channel.client, task.number, position))
+            self._channel.send_item(StreamItem(task.number, position, result, self._digest))
+            task.rest = Streamed(returns.ahead, self.count, returns.gathered, self._digest)
             return False
         if isinstance(returns, int):  # values after the last result are ignored
             if position < returns:
@@ -103,7 +111,13 @@ class Results:
         name = self._task.name
         returns = self._returns
         if isinstance(returns, Streamed):
-            return StreamEnd()
+            if self.count > returns.skip or self._digest == returns.digest:
+                return StreamEnd()
+            error = ObjectLostError(
+                f"{name}() was retried after {counted(returns.skip, 'value')}, but its second run has not repeated "
+                "them. So its stream ends here. Let it yield the same values in each run, or turn off its retries."
+            )
+            return TaskFailure(pack_system_error(error))  # `retry_exceptions` does not include such an error
         if len(self.packed) == len(self._needed()):
             return Several(self.packed)
         if isinstance(returns, int):
@@ -137,7 +151,9 @@ class Results:
 
     def _pack(self, value: object, what: str, oid: bytes | None) -> Result:
         """Pack one value. `what` describes it in errors. `oid` is its id, or None for the only result of the task."""
-        packed = serialization.serialize(value, what)
+        return self._result(serialization.serialize(value, what), oid)
+
+    def _result(self, packed: serialization.Packed, oid: bytes | None) -> Result:
         if packed_size(packed) < self._inline_limit:
             return self._publish(packed, None, b"") if packed.buffers or packed.refs else packed.pickle
         (location,) = self._session.store.write_results([packed])
@@ -158,3 +174,13 @@ class Results:
         if entries:
             self._channel.hold(entries)
         return Pickled(packed.pickle, tuple(map(bytes, packed.buffers)), contains)
+
+
+def _extended(digest: bytes, packed: serialization.Packed) -> bytes:
+    """Return the hash of one more value after the values with this `digest`."""
+    extended = fast_hash()
+    extended.update(digest)
+    extended.update(packed.pickle)
+    for buffer in packed.buffers:
+        extended.update(buffer)
+    return extended.digest()

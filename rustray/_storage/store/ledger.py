@@ -241,6 +241,13 @@ class ObjectLedger:
     def has_declared(self, client: ClientNumber) -> bool:
         return any(entry.state == PENDING for entry in self._table.clients[client].without_value)
 
+    def is_awaited(self, client: ClientNumber) -> bool:
+        """Return whether another client, or a value, refers to an object that this client has only declared."""
+        return any(
+            entry.state == PENDING and (entry.containers or entry.holds.keys() - {client})
+            for entry in self._table.clients[client].without_value
+        )
+
     def lose(self, oid: bytes) -> list[Action]:
         """Drop the value of an object, for tests of recovery. Raises InvalidRequest if it is in use."""
         entry = self._table.entries.get(oid)

@@ -44,7 +44,10 @@ def create_segment(directory: str | None, size: int) -> int:
     """
     place = directory or memory_folder() or "the memory of this machine"
     try:
-        return memory_file("rustray-objects", size) if directory is None else disk_file(directory, size)
+        if directory is None:
+            return memory_file("rustray-objects", size)
+        os.makedirs(directory, mode=0o700, exist_ok=True)  # it always looks empty, so a cleaner may remove it
+        return disk_file(directory, size)
     except OSError as error:
         if error.errno in _NO_SPACE:
             raise StoreError(f"{place} has no space for {size:,} bytes ({error.strerror})") from error

@@ -371,3 +371,57 @@ def test_a_restart_fails_a_waiting_call_and_the_calls_that_need_its_result(tmp_p
     with contextlib.suppress(ActorUnavailableError):  # unless the restart is reported before the crash
         rustray.get(last)
     assert rustray.get(actor.echo.options(max_task_retries=1).remote(2)) == 2
+
+
+def test_a_retried_call_keeps_its_place() -> None:
+    class Busy(Exception):
+        pass
+
+    @rustray.remote(max_task_retries=2)
+    class Journal:
+        def __init__(self) -> None:
+            self.runs: list[Any] = []
+
+        @rustray.method(retry_exceptions=[Busy])
+        def add(self, row: int, failures: int, error: type[Exception]) -> None:
+            self.runs.append(row)
+            if self.runs.count(row) <= failures:
+                raise error
+
+        def read(self) -> list[Any]:
+            return self.runs
+
+    journal = Journal.remote()
+    calls = [
+        journal.add.remote(*call) for call in [(0, 2, Busy), (1, 9, Busy), (2, 9, KeyError), (3, 0, Busy)]
+    ]
+    assert rustray.get(journal.read.remote(), timeout=WAIT_S) == [0, 0, 0, 1, 1, 1, 2, 3]
+    assert rustray.get([calls[0], calls[3]]) == [None, None]
+    for call, error in (calls[1], Busy), (calls[2], KeyError):
+        with pytest.raises(error):
+            rustray.get(call)
+
+
+def test_an_endless_retry_lets_other_callers_in_and_can_be_cancelled(tmp_path: Path) -> None:
+    @rustray.remote
+    class Box:
+        value = None
+
+        @rustray.method(retry_exceptions=True, max_task_retries=-1)
+        def take(self) -> Any:
+            (tmp_path / "tried").touch()
+            value, self.value = self.value, None
+            return value + 0
+
+        def give(self, value: int) -> None:
+            self.value = value
+
+    box = Box.remote()
+    first, second, last = box.take.remote(), box.take.remote(), box.give.remote(2)
+    eventually((tmp_path / "tried").exists)
+    rustray.remote(lambda: rustray.get(box.give.remote(1))).remote()
+    assert rustray.get(first, timeout=WAIT_S) == 1
+    rustray.cancel(second)
+    with pytest.raises(rustray.errors.TaskCancelledError):
+        rustray.get(second, timeout=WAIT_S)
+    rustray.get(last, timeout=WAIT_S)

@@ -337,3 +337,63 @@ def test_generators_wait_until_their_values_are_taken(tmp_path):
     rustray.cancel(stream)
     with pytest.raises(rustray.exceptions.TaskCancelledError):
         rustray.get(list(stream))
+
+
+class TestRetriedStreams:
+    @staticmethod
+    def values(runs, first, second, fails):
+        """Yield `first` and fail. The second run yields `second`."""
+        is_first = tick(runs) == 1
+        yield from first if is_first else second
+        if is_first and fails == "crash":
+            os._exit(1)
+        if is_first:
+            raise ConnectionError
+
+    def start(self, kind, *arguments):
+        values = self.values
+        if kind == "task":
+            return rustray.remote(max_retries=-1, retry_exceptions=True)(values).remote(*arguments)
+
+        class Source:
+            def read(self, *arguments):
+                yield from values(*arguments)
+
+        class AsyncSource:
+            async def read(self, *arguments):
+                for value in values(*arguments):
+                    yield value
+
+        source = rustray.remote(max_restarts=1, max_task_retries=-1)(
+            Source if kind == "actor" else AsyncSource
+        )
+        return source.remote().read.options(retry_exceptions=True).remote(*arguments)
+
+    @pytest.mark.parametrize("fails", ["crash", "exception"])
+    @pytest.mark.parametrize("kind", ["task", "actor", "async actor"])
+    def test_a_second_run_with_the_same_values_continues(self, tmp_path, kind, fails):
+        first = [{"name": "a", "tags": {"x", "y", "z"}}, np.arange(BIG), 1.5]
+        stream = self.start(kind, tmp_path / "runs", first, [*first, "last"], fails)
+        np.testing.assert_equal(rustray.get(list(stream), timeout=WAIT_S), [*first, "last"])
+
+    @pytest.mark.parametrize(
+        ("kind", "fails", "second"),
+        [
+            ("task", "crash", [1, 0, 2, 3]),
+            ("task", "exception", [0, 1]),
+            ("task", "exception", []),
+            ("actor", "exception", [3, 4, 5]),
+            ("async actor", "crash", [9, 1, 2, 3]),
+        ],
+    )
+    def test_a_second_run_with_other_values_ends_the_stream(self, tmp_path, kind, fails, second):
+        *delivered, last = self.start(kind, tmp_path / "runs", [0, 1, 2], second, fails)
+        assert rustray.get(delivered) == [0, 1, 2]
+        with pytest.raises(rustray.errors.ObjectLostError, match="retried after 3 values"):
+            rustray.get(last)
+        assert ticks(tmp_path / "runs") == 2
+
+    def test_the_contents_of_large_arrays_are_compared(self, tmp_path):
+        _first, last = self.start("task", tmp_path / "runs", [np.zeros(BIG)], [np.ones(BIG), 1], "crash")
+        with pytest.raises(rustray.errors.ObjectLostError, match="has not repeated"):
+            rustray.get(last)

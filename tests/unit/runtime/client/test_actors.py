@@ -45,6 +45,7 @@ class Bench:
             lock=threading.RLock(),
             reactor=self.reactor,
             send=self.sent.append,
+            owned={ACTOR},
             tasks=SimpleNamespace(
                 take_answer=lambda task, _answer, _worker: self.done.append(task.number),
                 project=ProjectLink(),
