@@ -15,6 +15,7 @@ let clusterUrl = "";
 const panels = await Panels.show(Bokeh, config.items, document.querySelector("main"), {
   tab: config.tab,
   details: (target) => fetchDetails(clusterUrl, target, headers),
+  runUrl: (id) => `${config.root}/runs/${id}`,
 });
 let visible = false;
 let onVisible = () => {};

@@ -24,10 +24,10 @@ document.querySelector("main").innerHTML = `
 <header><div id="title"></div><button id="stop" hidden>Stop</button></header>
 <table id="running" aria-label="Running"></table>
 <section id="results" hidden>
-  <label>Plot <select id="y"></select></label><label>against <select id="x"></select></label>
+  <div id="choices"><label>Plot <select id="y"></select></label><label>against <select id="x"></select></label></div>
   <div id="plots"></div>
   <small id="notes"></small>
-  <details><summary>Time and memory, the slowest first</summary><div id="table"></div></details>
+  <details id="times"><summary>Time and memory, the slowest first</summary><div id="table"></div></details>
 </section>
 <details id="cell" hidden><summary>The code</summary><div id="code"></div></details>
 <div id="body" style="margin-top: .6em"></div>`;
@@ -132,6 +132,8 @@ function barLabels(bars) {
 async function showResults(results) {
   part("results").hidden = !results;
   if (!results) return;
+  const { bars } = results.sources; // a cell has only its curves
+  part("choices").hidden = part("times").hidden = !bars;
   showChoices("x", results.choices, results.x);
   showChoices("y", results.choices, results.y);
   setHtml("notes", results.notes_html);
@@ -142,7 +144,7 @@ async function showResults(results) {
     views = await Bokeh.embed.embed_item(results.figures, part("plots"));
     drawing = results.drawing;
   }
-  results.sources.bars.label = barLabels(results.sources.bars);
+  if (bars) bars.label = barLabels(bars);
   for (const [name, columns] of Object.entries(results.sources)) {
     // JSON has no NaN, and Bokeh would draw null as 0.
     const entries = Object.entries(columns).map(([key, cells]) => [key, cells.map((cell) => cell ?? NaN)]);

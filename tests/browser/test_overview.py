@@ -41,7 +41,9 @@ def test_a_later_view_shows_the_failed_run_and_restarts_dead_heads(
 ) -> None:
     page.set_viewport_size({"width": 1366, "height": 768})
     page.goto(f"{lab.url}rustray/dashboard?cluster=night&token={lab.token}")
-    expect(page.get_by_role("tab")).to_have_text(["Overview", "Tasks", "Errors", "Nodes", "Cluster"])
+    expect(page.get_by_role("tab")).to_have_text(
+        ["Overview", "Tasks", "Curves", "Errors", "Nodes", "Cluster"]
+    )
     page.get_by_role("tab", name="Nodes").click()
     expect(page.locator("[data-rustray-panel=events]")).to_contain_text("joined the cluster")
 

@@ -7,6 +7,7 @@ from typing import Any
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.usage_history import Bucket, Usage
 from rustray._base.model.health import ClusterEvent, HealthReport
+from rustray._base.model.previews import Preview
 from rustray._base.model.rows import NODE_LEFT
 from rustray._base.model.runs import Run
 
@@ -129,6 +130,12 @@ ANSWERS: dict[str, Any] = {
             3,
             [{"state": "failed", "error_type": "KeyError", "error": "'x'"}],
             5.0,
+        )
+    ],
+    "curves": [
+        (
+            Run("c" * 32, "cell", "small", "a.ipynb", "running", 900.0, 100.0),
+            Preview(curves={"losses": [(0, 0.5), (1, float("nan"))]}).pack(),
         )
     ],
     "workers": [load(11, 40, running=[("ab" * 14, "slow", 9.0)], function="slow"), load(12, 900, cpu=None)],

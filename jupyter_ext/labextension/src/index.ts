@@ -48,15 +48,20 @@ const plugin: JupyterFrontEndPlugin<void> = {
     const theme = (): Theme => (themes?.theme && !themes.isLight(themes.theme) ? 'dark' : 'light');
     const tabs = new WidgetTracker<DashboardTab>({ namespace: 'rustray-dashboard' });
     themes?.themeChanged.connect(() => tabs.forEach(tab => tab.content.setTheme(theme())));
+    const openRun = (id: string) =>
+      server.run(SAVED, id).then(
+        run => runs.openRun(SAVED, run),
+        error => showErrorMessage('Cannot show the run', error)
+      );
+    // The curves of a dashboard send this event: see `curves.js`.
+    document.addEventListener('rustray-open-run', event => {
+      event.preventDefault();
+      void openRun((event as CustomEvent<string>).detail);
+    });
     notebooks.widgetAdded.connect((_, panel) => {
       continueCards(panel);
       notifyAboutEndedRuns(panel, app.shell);
-      handleOutputLinks(panel, id =>
-        server.run(SAVED, id).then(
-          run => runs.openRun(SAVED, run),
-          error => showErrorMessage('Cannot show the output', error)
-        )
-      );
+      handleOutputLinks(panel, openRun);
       void completeSilentCards(panel, server);
     });
     addCommands({ app, server, sidebar, notebooks, theme, tabs: shell && tabs });

@@ -3,6 +3,7 @@
 export const TABS: readonly (readonly [string, string])[] = [
   ['overview', 'Overview'],
   ['tasks', 'Tasks'],
+  ['curves', 'Curves'],
   ['errors', 'Errors'],
   ['nodes', 'Nodes'],
   ['cluster', 'Cluster']

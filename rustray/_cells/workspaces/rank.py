@@ -18,6 +18,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from rustray import kv
+from rustray._cells.curves.watch import watching_curves
 from rustray._integrations.settings.cell_settings import keeping_changes
 from rustray._integrations.settings.task_settings import task_settings
 from rustray._integrations.torch_store import listen_on_loopback
@@ -167,7 +168,7 @@ class WorkspaceRank:
 
 def run_user_code(function: Callable[..., object], *arguments: object) -> object:
     """Call the user's code, and keep its settings."""
-    with keeping_changes():
+    with keeping_changes(), watching_curves(workspace_globals):
         return call_without_exit(function, *arguments)
 
 

@@ -110,7 +110,7 @@ class Outbox:
         """Make a new state and the added pieces visible to `read`. Return whether more than time has changed."""
         with self._changed:
             before = self.state
-            self.state = dataclasses.replace(state, notes=list(self.notes))
+            self.state = dataclasses.replace(state, notes=[*self.notes, *state.notes])
             self._published_at = time.monotonic()
             has_changed = bool(self._unpublished) or self.state.facts != before.facts
             self._pieces += self._unpublished

@@ -11,6 +11,7 @@ panel uses all sources except these:
 "alerts"   banners above all panels: the fields of `Alert`
 "badge"    "text": one row that appears on the panel's tab
 "spans"    {"hour" or "day": the entries that replace those of the table}. "default_span" has the "name" to show first.
+"plots"    "name" and "scale" of each plot of the panel "curves"
 
 A panel without a plot shows "rows" and "parts" as a list: see `ListRow`. `nodes.js` shows nodes and events.
 "cells" is a plain table of texts, whose columns have their headings as names.

@@ -22,6 +22,7 @@ from rustray._base.wire.messages.queries import (
     GetHealthReport,
     GetUsageHistory,
     ListActors,
+    ListCurves,
     ListErrors,
     ListFunctionMetrics,
     ListJobs,
@@ -44,6 +45,7 @@ from rustray._ui.dashboard.cluster_tables import (
     store_table,
 )
 from rustray._ui.dashboard.columns import SPAN_S, PanelTable
+from rustray._ui.dashboard.curve_tables import CellCurves
 from rustray._ui.dashboard.diagnosis_tables import errors_table, workers_table
 from rustray._ui.dashboard.node_tables import POINT_S, events_table, health_table, nodes_table
 from rustray._ui.dashboard.overview_tables import runs_table
@@ -72,6 +74,7 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
     "history": GetUsageHistory,
     "actors": ListActors,
     "runs": ListRuns,
+    "curves": ListCurves,
     "errors": ListErrors,
     "workers": ListWorkerLoads,
     "function_totals": lambda: ListFunctionMetrics(histograms=False),
@@ -82,7 +85,7 @@ EMPTY_ON_ENGINES = ("actors",)
 """Ray and Dask cannot answer these queries, and the panels work without them."""
 
 INTERVALS_S = {"history": 5.0, "node_metrics": 2.0, "objects": 2.0, "actors": 2.0} | dict.fromkeys(
-    ("network", "jobs", "errors", "workers", "function_totals"), 1.0
+    ("curves", "network", "jobs", "errors", "workers", "function_totals"), 1.0
 )
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
 
@@ -94,6 +97,7 @@ def new_readers() -> dict[str, AnswerReader[Never]]:
         "node_metrics": NodeHistory(SPAN_S),
         "task_events": TaskTimeline(),
         "function_metrics": Progress(),
+        "curves": CellCurves(),
     }
 
 
@@ -162,7 +166,7 @@ def empty_table(panel: str) -> PanelTable:
 
 OVERVIEW = "overview"
 """The name of all panels together, and of their first tab."""
-TABS = (OVERVIEW, "tasks", "errors", "nodes", "cluster")
+TABS = (OVERVIEW, "tasks", "curves", "errors", "nodes", "cluster")
 
 
 @dataclass(frozen=True)
@@ -210,6 +214,15 @@ PANELS = {
             functions_table,
             tabs=("tasks",),
             hint="All tasks and iterations so far. A task waits until it has its arguments and a worker.",
+        ),
+        Panel(
+            "curves",
+            "Curves",
+            ("curves",),
+            lambda answers, _now: answers["curves"],
+            tabs=("curves",),
+            is_on_engines=False,
+            hint="The growing lists of running and recent cells. Click a curve or a name to open the page of its cell.",
         ),
         Panel("errors", "Errors", ("errors", "runs"), errors_table, tabs=("errors",)),
         Panel("nodes", "Nodes", ("report", "node_metrics"), nodes_table, tabs=("nodes",)),

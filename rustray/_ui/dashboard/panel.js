@@ -66,11 +66,7 @@ class Panel {
       const element = make("div", { class: "rustray-figure" });
       if (key) this.charts.set(key, make("div", { class: "rustray-chart" }, element));
       this.body.append(this.charts.get(key) ?? element);
-      const views = await Bokeh.embed.embed_item(figure, element);
-      const { model } = views.roots[0];
-      element.classList.toggle("rustray-stretched", model.sizing_mode === "stretch_both");
-      this.plots.push({ element, views });
-      this.models.push(...model.document.all_models);
+      await this.addPlot(Bokeh, figure, element);
     }
     const tagged = (tag) => this.models.filter((model) => model.tags?.[0]?.[tag]);
     this.stream = tagged("span")[0];
@@ -79,16 +75,31 @@ class Panel {
       this.resizeObserver = new ResizeObserver(() => this.render());
       this.resizeObserver.observe(this.body);
     }
-    for (const source of this.models.filter((model) => model.data?.target)) {
-      source.selected.properties.indices.change.connect(() => {
-        const target = source.data.target[source.selected.indices[0]];
-        if (source.selected.indices.length) source.selected.indices = [];
-        if (target) this.showDetails(target);
-      });
-    }
     if (this.charts.size) this.addSpanButtons();
     if (this.stream) this.addPauseButton();
     this.isDrawn = true;
+  }
+
+  // Draws one figure, and resolves to its Bokeh document.
+  async addPlot(Bokeh, figure, element) {
+    const views = await Bokeh.embed.embed_item(figure, element);
+    const { model } = views.roots[0];
+    const models = [...model.document.all_models];
+    element.classList.toggle("rustray-stretched", model.sizing_mode === "stretch_both");
+    this.plots.push({ element, views });
+    this.models.push(...models);
+    for (const source of models.filter((model) => model.data?.target)) {
+      source.selected.properties.indices.change.connect(() => {
+        const target = source.data.target[source.selected.indices[0]];
+        if (source.selected.indices.length) source.selected.indices = [];
+        if (target) this.open(target);
+      });
+    }
+    return model.document;
+  }
+
+  open(target) {
+    this.showDetails(target);
   }
 
   named(name) {

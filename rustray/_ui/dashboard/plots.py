@@ -340,6 +340,21 @@ def workers_plot(sources: Sources) -> LayoutDOM:
     )
 
 
+def curve_plot(scale: str, sources: Sources) -> LayoutDOM:
+    """Draw a line for each cell, and a mark above each NaN. `curves.js` makes a copy for each name of a list."""
+    plot = bare_plot("", height=220, y_axis_type=scale, min_border_top=8, min_border_right=24)
+    show_axes(plot)
+    plot.xaxis.formatter = NumeralTickFormatter(format="0,0")
+    plot.xaxis.ticker = BasicTicker(desired_num_ticks=4, min_interval=1)
+    lines = plot.multi_line("xs", "ys", source=sources["lines"], color="color", line_width=2)
+    ends = plot.scatter("x", "y", source=sources["lines"], color="color", size=7)
+    marks = plot.vspan(x="x", source=sources["gaps"], line_color="color", line_dash="dotted", line_width=2)
+    plot.add_tools(TapTool(renderers=[lines, ends]))
+    add_tooltip(plot, lines, [("", "@cell"), ("index", "$snap_x{0,0}"), ("value", "$snap_y")])
+    add_tooltip(plot, marks, [("", "@cell"), ("NaN or infinite at", "@x{0,0}")])
+    return plot
+
+
 PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
     "tasks": tasks_plot,
     "progress": progress_plot,
@@ -350,7 +365,7 @@ PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
     "cluster": cluster_plot,
 }
 """The function that draws each panel with one layout."""
-NOT_PLOTTED = ("values", "legend", "note", "set", "dots", "alerts", "badge", "spans", "default_span")
+NOT_PLOTTED = ("values", "legend", "note", "set", "dots", "alerts", "badge", "spans", "default_span", "plots")
 """Entries of a table that are not sources of a plot."""
 
 
@@ -366,6 +381,8 @@ def figures(panel: str, table: PanelTable) -> dict[str, LayoutDOM]:
     """Return the layouts of a panel. A key names the value that is the caption of its layout, or is ""."""
     if panel == "resources":
         return {chart.key: resource_chart(chart, sources(table)) for chart in CHARTS}
+    if panel == "curves":
+        return {scale: curve_plot(scale, sources(table)) for scale in ("linear", "log")}
     if panel in PLOTS:
         return {"": PLOTS[panel](sources(table))}
     return {}  # it has only text

@@ -33,6 +33,7 @@ from rustray._base.text import pace_left
 from rustray._base.text.colours import Colours
 from rustray._base.text.health import ClusterHealth
 from rustray._base.text.names import Names
+from rustray._ui.dashboard.columns import PanelTable
 from rustray._ui.dashboard.throughput import Throughput
 
 A_contra = TypeVar("A_contra", contravariant=True)
@@ -49,6 +50,7 @@ class Answers(TypedDict, total=False):
     history: Buckets
     actors: list[ActorRow]
     runs: list[Run]
+    curves: PanelTable
     metrics: list[ClusterSample]
     node_metrics: dict[str, list[NodeSample]]
     task_events: TaskTimeline

@@ -19,6 +19,7 @@ from rustray._maps.preview.cells import cell_text, input_name
 from rustray._maps.preview.charts import Chart, Glyph, chart_of, heat_map, notes_of
 from rustray._maps.preview.collector import MAX_RUNNING
 from rustray._maps.preview.columns import Column, Kind
+from rustray._maps.preview.curves import curve_charts, curve_notes
 from rustray._maps.preview.table import Table
 from rustray._ui.dashboard.runs import RunView
 
@@ -54,10 +55,10 @@ class Frame(NamedTuple):
 
 
 class Drawing(NamedTuple):
-    """Without `has_lanes`, the timeline shows the busy share of the workers."""
+    """Without `has_lanes`, the timeline shows the busy share of the workers. With None, there is no timeline."""
 
     frames: Sequence[Frame]
-    has_lanes: bool
+    has_lanes: bool | None
 
 
 class PageData(NamedTuple):
@@ -75,6 +76,9 @@ class PageData(NamedTuple):
 def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | None:
     """Return None if the run has no preview. The names are the user's choice for the x axis and the first plot."""
     preview = Preview.unpack(view.details.preview)
+    if charts := curve_charts(preview):
+        frames, sources = _drawn(charts)
+        return PageData(Drawing(frames, None), [], "", "", sources, curve_notes(preview, charts), "")
     if not preview.samples:
         return None
     table = Table.of(preview)
@@ -99,17 +103,10 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
         if has_lanes
         else _shares(preview, view.run.usage.workers)
     )
-    sources = {
-        "bars": _source(_Bar, bars) | {"time": [duration(max(0.0, bar.end - bar.start)) for bar in bars]}
+    frames, sources = _drawn(charts)
+    sources["bars"] = _source(_Bar, bars) | {
+        "time": [duration(max(0.0, bar.end - bar.start)) for bar in bars]
     }
-    frames = []
-    for number, chart in enumerate(charts):
-        name = f"points{number or ''}"
-        frames.append(
-            Frame(name, chart.title, Scale.of(chart.x), Scale.of(chart.y), chart.glyph, chart.starts_at_zero)
-        )
-        sources[name] = _points(chart)
-        sources[f"{name} bins"] = _source(Bin, chart.bins)
     return PageData(
         Drawing(frames, has_lanes),
         choices=list(reversed(choices)),
@@ -119,6 +116,19 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
         notes_html=notes_of(preview, charts),
         table_html=_slowest_html(table.samples),
     )
+
+
+def _drawn(charts: Sequence[Chart]) -> tuple[list[Frame], dict[str, Source]]:
+    frames = []
+    sources = {}
+    for number, chart in enumerate(charts):
+        name = f"points{number or ''}"
+        frames.append(
+            Frame(name, chart.title, Scale.of(chart.x), Scale.of(chart.y), chart.glyph, chart.starts_at_zero)
+        )
+        sources[name] = _points(chart)
+        sources[f"{name} bins"] = _source(Bin, chart.bins)
+    return frames, sources
 
 
 def _source(kind: type[Bin | _Bar], rows: Sequence[tuple[object, ...]]) -> Source:

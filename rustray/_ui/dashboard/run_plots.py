@@ -61,12 +61,14 @@ def item(drawing: Drawing) -> dict[str, Any]:
     """Return the plots and the timeline, in the format of BokehJS's `embed_item`."""
     # Plots with the same axis zoom together.
     x_ranges: dict[str, DataRange1d] = defaultdict(lambda: DataRange1d(renderers=[]))
-    plots = [_chart(frame, x_ranges[frame.glyph]) for frame in drawing.frames]
+    is_cell = drawing.has_lanes is None  # its lists differ in their lengths
+    plots = [_chart(frame, x_ranges[frame.name if is_cell else frame.glyph]) for frame in drawing.frames]
     per_row = PER_ROW if len(plots) != PER_ROW + 1 else 2
     rows = [
         row(plots[at : at + per_row], sizing_mode="stretch_width") for at in range(0, len(plots), per_row)
     ]
-    return dict(json_item(column([*rows, _timeline(drawing.has_lanes)], sizing_mode="stretch_width")))
+    timelines = [] if drawing.has_lanes is None else [_timeline(drawing.has_lanes)]
+    return dict(json_item(column([*rows, *timelines], sizing_mode="stretch_width")))
 
 
 def _chart(frame: Frame, x_range: DataRange1d) -> figure:

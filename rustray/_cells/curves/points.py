@@ -1,0 +1,82 @@
+"""Turns the items of a list into a bounded number of points. Each spike and each stretch of NaNs keeps a point."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from itertools import chain, groupby
+from typing import Any
+
+Points = list[tuple[int, float]]
+BUCKETS = 128
+"""A curve has up to this many stretches of equal width. Each keeps its lowest and highest number, and one NaN."""
+MAX_ROW = 8
+"""A longer tuple or array is a vector of features, and not a row of measurements."""
+MAX_KEYS = 30
+
+
+def _shape(value: Any) -> tuple[int, ...] | None:
+    """Return the shape of an array in main memory. Reading a tensor on a GPU would wait for the GPU."""
+    module = type(value).__module__
+    if module == "numpy" or (module == "torch" and getattr(value, "is_cpu", False)):
+        return getattr(value, "shape", None)
+    return None
+
+
+def _number(value: Any) -> float | None:
+    if _shape(value) == ():
+        value = value.tolist()  # unlike `item`, this keeps the GIL
+    return float(value) if type(value) in (int, float) else None
+
+
+def columns_of(rows: list[Any]) -> dict[str, Sequence[Any]]:
+    """Return the columns of some items of a list, by the ends of their names. The last item decides their form."""
+    last = rows[-1]
+    kind = type(last)
+    if issubclass(kind, dict) and len(last) <= MAX_KEYS:
+        keys = [key for key in dict.fromkeys(chain(*rows)) if type(key) is str][:MAX_KEYS]
+        return {f"[{key!r}]": [dict.get(row, key) for row in rows] for key in keys}
+    if fields := getattr(kind, "_fields", None) or getattr(kind, "__dataclass_fields__", None):
+        return {f".{name}": [getattr(row, name) for row in rows] for name in fields}
+    if (kind in (list, tuple) or len(_shape(last) or ()) == 1) and len(last) <= MAX_ROW:
+        return {f"[:, {at}]": [row[at] for row in rows] for at in range(len(last))}
+    return {"": rows}
+
+
+def numbers_in(item: Any) -> int:
+    """Return how many numbers an item has. A row with an array counts as a record of a data set, and has none."""
+    entries = [entry for (entry,) in columns_of([item]).values()]
+    if any(getattr(type(entry), "shape", None) and entry.shape for entry in entries):
+        return 0
+    return sum(_number(entry) is not None for entry in entries)
+
+
+def _extremes(indices: Sequence[int], values: Sequence[Any]) -> Points:
+    """Return the points that stand for one stretch. Plain numbers are read by compiled code alone."""
+    points = []
+    if not ({int, float}.issuperset(map(type, values)) and math.isfinite(sum(values))):
+        pairs = zip(indices, map(_number, values), strict=True)
+        numbers = {at: number for at, number in pairs if number is not None}
+        finite = {at: number for at, number in numbers.items() if math.isfinite(number)}
+        points = [(at, number) for at, number in numbers.items() if at not in finite][:1]
+        indices, values = list(finite), list(finite.values())
+    if values:
+        points += [(indices[values.index(value)], float(value)) for value in {min(values), max(values)}]
+    return sorted(points)
+
+
+def extended(points: Points, indices: range, values: Sequence[Any]) -> Points:
+    """Add the `values` with these `indices` to a curve, and thin it."""
+    width = 1 << (indices.stop // BUCKETS).bit_length()
+    size = max(1, width // indices.step)
+    points = points.copy()
+    for at in range(0, len(values), size):
+        points += _extremes(indices[at : at + size], values[at : at + size])
+    buckets = (zip(*bucket, strict=True) for _key, bucket in groupby(points, lambda point: point[0] // width))
+    return [point for bucket in buckets for point in _extremes(*bucket)]
+
+
+def is_counter(points: Points) -> bool:
+    """Return whether a column only numbers its rows, as "step" and "epoch" do."""
+    numbers = [number for _at, number in points]
+    return all(map(float.is_integer, numbers)) and numbers == sorted(numbers)

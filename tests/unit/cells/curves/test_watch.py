@@ -1,0 +1,215 @@
+"""The curves of a cell: which lists are found, and whether their points are true."""
+
+from __future__ import annotations
+
+import math
+import sys
+import textwrap
+import weakref
+from typing import Any
+
+import numpy as np
+import pytest
+
+from rustray._base.model.previews import MAX_CURVES
+from rustray._base.wire.messages.tasks import Curves
+from rustray._cells.curves.points import BUCKETS
+from rustray._cells.curves.watch import NUMBERS_PER_SCAN, CurveWatch
+from rustray._runtime.worker.stacks import stack_of
+
+
+def watched(source: str, **variables: Any) -> Curves:
+    """Run a cell that calls `scan()` in place of the worker's tick. Return the curves after the last scan."""
+    sent = [Curves({}, is_partial=False)]
+    space: dict[str, Any] = {"__name__": "__main__", "np": np, **variables}
+    watch = CurveWatch(space)
+
+    def scan() -> None:
+        stack = stack_of(sys._getframe(1))
+        first = next(at for at, frame in enumerate(stack) if frame.f_globals is space)
+        sent.append(watch.scan(stack[first:]) or sent[-1])
+
+    space["scan"] = scan
+    exec(compile(textwrap.dedent(source), "Cell In[1]", "exec"), space)
+    return watch.scan([]) or sent[-1]
+
+
+LOSSES = [(step, 1 / (1 + step)) for step in range(6)]
+STYLES = {
+    "losses": "losses = []\nfor step in range(6):\n    losses.append(1 / (1 + step)); scan()",
+    "local": """
+        def train():
+            local = []
+            for step in range(6):
+                if step < 4: scan()
+                local.append(np.float64(1 / (1 + step)))
+        train()""",
+    "history['loss']": """
+        import collections
+        history = collections.defaultdict(list)
+        for step in range(6):
+            history["loss"].append(1 / (1 + step)); scan()""",
+    "rows['loss']": """
+        rows = []
+        for step in range(6):
+            rows.append({"step": step, "loss": 1 / (1 + step), "phase": f"part {step}"}); scan()""",
+    "pairs[:, 1]": "pairs = []\nfor step in range(6):\n    pairs.append((step, 1 / (1 + step))); scan()",
+    "log.loss": """
+        import collections
+        Row = collections.namedtuple("Row", "epoch loss")
+        log = []
+        for step in range(6):
+            log.append(Row(step, 1 / (1 + step))); scan()""",
+    "states.loss": """
+        import dataclasses
+        State = dataclasses.make_dataclass("State", ["loss"], slots=True)
+        states = []
+        for step in range(6):
+            states.append(State(1 / (1 + step))); scan()""",
+    "trainer.losses": """
+        class Trainer:
+            def __init__(self):
+                self.losses = []
+            def fit(self):
+                for step in range(6):
+                    self.losses.append(1 / (1 + step)); scan()
+        trainer = Trainer()
+        trainer.fit()""",
+    "callbacks[0].seen": """
+        class Record:
+            __slots__ = ["seen"]
+            def __init__(self):
+                self.seen = []
+            def __call__(self, loss):
+                self.seen.append(loss)
+        callbacks = [Record()]
+        for step in range(6):
+            callbacks[0](1 / (1 + step)); scan()""",
+}
+
+
+@pytest.mark.parametrize("name", STYLES)
+def test_each_style_of_training_gets_its_whole_curve(name: str) -> None:
+    assert watched(STYLES[name]) == Curves({name: LOSSES}, is_partial=False)
+
+
+def test_lists_that_are_no_growing_numbers_get_no_curve() -> None:
+    source = """
+        rates = [0.1, 0.2]
+        features, names, flags, batches = [], [], [], []
+        for step in range(4):
+            features.append([0.5] * 40)
+            names.append("a")
+            flags.append(True)
+            batches.append((np.zeros((3, 3)), 0.5))
+            scan()"""
+    assert watched(source).points == {}
+
+
+def test_integers_and_rows_with_different_keys() -> None:
+    source = """
+        scores, log = [], []
+        for step in range(4):
+            scores.append(step * step)
+            log.append({"eval": 0.25} if step == 1 else {"loss": 0.5})
+            scan()"""
+    assert watched(source).points == {
+        "scores": [(0, 0), (1, 1), (2, 4), (3, 9)],
+        "log['loss']": [(0, 0.5), (2, 0.5), (3, 0.5)],
+        "log['eval']": [(1, 0.25)],
+    }
+
+
+def test_thinning_keeps_spikes_and_marks_nan() -> None:
+    numbers = [math.sin(step) for step in range(100_000)]
+    special = {777: 50.0, 31_111: -9.0, 60_001: math.nan, 60_002: 70.0, 99_000: math.inf}
+    for at, number in special.items():
+        numbers[at] = number
+    source = "losses = []\nfor at in range(0, 100_000, 1000):\n    scan(); losses += numbers[at : at + 1000]"
+    curves = watched(source, numbers=numbers)
+    points = curves.points["losses"]
+    assert len(points) <= 3 * BUCKETS
+    assert not curves.is_partial
+    assert all(number is numbers[at] for at, number in points)
+    assert {*special, 99_999} <= dict(points).keys()
+
+
+def test_a_list_that_grows_too_fast_is_sampled_and_says_so() -> None:
+    curves = watched(f"xs = []\nscan()\nxs += range({10 * NUMBERS_PER_SCAN})")
+    assert curves.is_partial
+    assert all(at == number for at, number in curves.points["xs"])
+    assert curves.points["xs"][-1][0] == 10 * NUMBERS_PER_SCAN - 1
+
+
+@pytest.mark.parametrize("change", ["xs = []", "xs.clear()", "xs.sort()", "del xs[:2]", "xs[-1] += 5"])
+def test_a_curve_follows_a_list_that_is_changed_in_other_ways(change: str) -> None:
+    seen: list[float] = []
+    source = f"xs = []\nscan()\nxs += [4.5, 3.5, 2.5, 1.5]\nscan()\n{change}\nscan()\nxs += [7.5, 8.5]"
+    curves = watched(f"{source}\nkeep(xs)", keep=seen.extend)
+    assert curves.points["xs"] == list(enumerate(seen))
+
+
+def test_two_lists_with_one_name_stay_apart() -> None:
+    source = """
+        losses = outer = []
+        def train():
+            losses = []
+            for _ in range(2):
+                outer.append(0.5); losses.append(1.5); scan()
+        def main():
+            losses.append(0.5); train()
+        main()"""
+    assert sorted(points[0][1] for points in watched(source).points.values()) == [0.5, 1.5]
+
+
+def test_the_number_of_curves_is_limited() -> None:
+    source = "lists = {key: [] for key in range(50)}\nscan()\nfor one in lists.values(): one.append(0.5)"
+    assert len(watched(source).points) == MAX_CURVES
+
+
+def test_a_scan_runs_no_code_of_the_user() -> None:
+    source = """
+        class Lazy:
+            def __getattribute__(self, name): note(name)
+            def __len__(self): note("len")
+            @property
+            def losses(self): note("property")
+        class Loss(float):
+            def __float__(self): note("float")
+        lazy, losses, lazies = Lazy(), [], []
+        for _ in range(3):
+            losses.append(Loss(0.5)); lazies.append(lazy); scan()"""
+    calls: list[str] = []
+    watched(source, note=calls.append)
+    assert calls == []
+
+
+def test_a_tensor_on_a_gpu_is_not_read() -> None:
+    reads = []
+    members = {"__module__": "torch", "is_cpu": False, "shape": (), "tolist": lambda _self: reads.append(1)}
+    source = "losses = []\nfor _ in range(3):\n    losses.append(Tensor()); scan()"
+    assert watched(source, Tensor=type("Tensor", (), members)).points == {}
+    assert reads == []
+
+
+def test_a_scan_keeps_no_deleted_variable_alive() -> None:
+    source = """
+        def train():
+            batch = np.zeros(3)
+            is_alive = ref(batch)
+            scan()
+            del batch
+            assert is_alive() is None
+        train()"""
+    watched(source, ref=weakref.ref)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "seen = locals(); scan(); assert seen['rate'] == 0.5",
+        "sys.setprofile(lambda *_: scan()); abs(1); sys.setprofile(None); assert rate == 0.5",
+    ],
+)
+def test_a_scan_does_not_disturb_other_readers_of_variables(body: str) -> None:
+    watched(f"def train(rate):\n    {body}\ntrain(0.5)", sys=sys)
