@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from threading import Lock
@@ -16,6 +17,8 @@ from typing import Any, TypedDict, TypeVar, cast
 
 import rustray.clusters
 from rustray._base import config
+from rustray._base.model import ids
+from rustray._base.model.rows import ActorRow
 from rustray._base.wire.messages import queries
 from rustray._cluster.deploy.connection import reach
 from rustray._cluster.deploy.local_health import local_health
@@ -111,6 +114,17 @@ class ClusterManager:
         cluster = await self._find(name)
         return await self._change(lambda: _row(cluster.scale(nodes, **options)))
 
+    async def ended_by_scaling(self, name: str, nodes: int) -> list[str]:
+        """Name the user's actors and workspaces that end if only this many nodes stay."""
+        leaving = await asyncio.to_thread((await self._find(name))._leaving_nodes, nodes)
+        names = {node.name for node in leaving}
+        actors = await self.contacts.query(name, queries.ListActors())
+        titles = (_title(actor) for actor in actors if actor["state"] != "DEAD" and actor["node"] in names)
+        return [
+            title if count == 1 else f"{title} ({count} times)"
+            for title, count in Counter(filter(None, titles)).items()
+        ]
+
     async def query(self, name: str, what: str, since: float) -> object:
         """Return the answer to one of QUERIES. `since` is for "metrics", in seconds since the epoch."""
         await self._find(name)
@@ -173,6 +187,15 @@ def connect(name: str) -> rustray.clusters.Contact:
             f"Cluster {name!r} is being started or stopped and has no node now. Try again later."
         )
     return cluster.contact()
+
+
+def _title(actor: ActorRow) -> str:
+    """Return "" for an actor of RustRay."""
+    if actor["name"].startswith(ids.WORKSPACE_PREFIX):
+        return f"the workspace {actor['name'].removeprefix(ids.WORKSPACE_PREFIX).rpartition('/')[0]}"
+    if ids.is_internal_name(actor["name"]) or actor["namespace"] == ids.MAP_HOST_NAMESPACE:
+        return ""
+    return f"the actor {actor['name'] or actor['variable'] or actor['class_name']}"
 
 
 def _row(cluster: rustray.clusters.Cluster) -> ClusterRow:

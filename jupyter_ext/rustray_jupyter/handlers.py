@@ -140,7 +140,22 @@ class RepairHandler(ClusterAPIHandler):
         self.finish(await self.clusters.repair(name))
 
 
+class NotebookHandler(ClusterAPIHandler):
+    """Return the path that the kernel of a notebook has. The argument `path` is below the server's root."""
+
+    @web.authenticated
+    @authorized
+    async def get(self) -> None:
+        path = Path(getattr(self.contents_manager, "root_dir", ""), self.get_argument("path", strip=False))
+        self.finish(json.dumps(str(path)))
+
+
 class ScaleHandler(ClusterAPIHandler):
+    @web.authenticated
+    @authorized
+    async def get(self, name: str) -> None:
+        self.finish(json.dumps(await self.clusters.ended_by_scaling(name, max(0, self.number("nodes", 0)))))
+
     @web.authenticated
     @authorized
     async def post(self, name: str) -> None:

@@ -8,6 +8,7 @@ import re
 import reprlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from numbers import Number
+from types import FunctionType
 from typing import NamedTuple
 
 from rustray._base.errors.error_packing import error_text, read_summary
@@ -25,7 +26,18 @@ MIN_PATTERN = 3
 MAX_LABEL = 60
 MAX_MESSAGE = 200
 
-_short = reprlib.Repr()
+
+class _Repr(reprlib.Repr):
+    def repr_instance(self, value: object, level: int) -> str:
+        """Show only the class or the name of an object whose `repr` has its address."""
+        if type(value).__repr__ is object.__repr__:
+            return f"<{type(value).__name__}>"
+        if isinstance(value, FunctionType):
+            return value.__name__
+        return re.sub(r" at 0x\w+", "", super().repr_instance(value, level))
+
+
+_short = _Repr()
 _short.maxother = _short.maxstring = MAX_LABEL
 
 

@@ -116,8 +116,8 @@ def list_actors(
     """List the actors, including actors that have died recently.
 
     The fields are "actor_id", "class_name", "state" ("PENDING", "ALIVE", "RESTARTING", "DEAD"), "name" ("" if it has
-    none), "ray_namespace", "job_id", "node_id", "pid", "num_restarts", "is_detached", "death_cause", "start_time"
-    (seconds since the epoch).
+    none), "ray_namespace", "job_id", "node_id", "pid", "num_waiting_calls", "num_restarts", "is_detached",
+    "death_cause", "start_time" (seconds since the epoch).
     """
     rows = [
         row
@@ -396,6 +396,7 @@ ACTORS = {
     "name": _Field("name", "name"),
     "node_id": _Field("node", "node"),
     "pid": _Field(lambda row: row["pid"] or None, "pid"),
+    "num_waiting_calls": _Field("waiting", "waiting calls", _count),
     "num_restarts": _Field("restarts", "restarts", _if_any(_count)),
     "start_time": _Field("created", "created", _time, detail=True),
     "job_id": _Field(lambda row: _hex(row["job"]), "job", str, detail=True),

@@ -60,6 +60,7 @@ def function(name: str, **changes: Any) -> dict[str, Any]:
         "finished": 0,
         "failed": 0,
         "cancelled": 0,
+        "lost": 0,
         "retried": 0,
         "running": 0,
         "waiting": 0,

@@ -37,7 +37,13 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
   const health = latest?.health ?? cluster.health;
   // The remark repeats the alerts. It also has problems of the connection, such as a lost SSH login.
   const remark = summary === null && health.alerts.length === 0 ? cluster.remark : '';
-  const isConnected = notebook !== '' && !!latest?.jobs.namespace.some(path => `/${path}`.endsWith(`/${notebook}`));
+  // A cluster without a leader sends nothing, but its notebooks stay connected.
+  const programs = React.useRef<string[]>([]);
+  if (latest !== null || cluster.nodes === 0) {
+    programs.current = latest?.jobs.namespace ?? [];
+  }
+  const path = useNotebookPath(server, notebook);
+  const isConnected = path !== null && programs.current.includes(path);
   const label = `rr-cluster-${name}`;
   const node = React.useRef<HTMLElement>(null);
   React.useEffect(() => {
@@ -154,6 +160,20 @@ function useSummary(server: RustRayServer, name: string, isWanted: boolean): ISu
   return summary;
 }
 
+// The path of the current notebook as clusters know it, or null. Two folders may have notebooks of the same name.
+function useNotebookPath(server: RustRayServer, notebook: string): string | null {
+  const [known, setKnown] = React.useState<{ notebook: string; path: string } | null>(null);
+  React.useEffect(() => {
+    if (notebook !== '') {
+      server.notebookPath(notebook).then(
+        path => setKnown({ notebook, path }),
+        () => undefined // the list of clusters shows that the server does not respond
+      );
+    }
+  }, [server, notebook]);
+  return known?.notebook === notebook ? known.path : null;
+}
+
 function size(cluster: ICluster, health: IHealth, summary: ISummary | null): JSX.Element {
   const parts = [isOverSsh(cluster) ? 'over SSH' : health.size, summary?.texts.cpus];
   return <span>{parts.filter(Boolean).join(' · ')}</span>;
@@ -200,7 +220,7 @@ function Scale({ cluster: { name, nodes }, isBusy, actions }: IScaleProps): JSX.
       <button
         className="rr-Button"
         aria-label={`Remove a node from ${name}`}
-        title={nodes > 1 ? 'Remove a node after its tasks finish' : 'Use Stop to remove the last node'}
+        title={nodes > 1 ? 'Remove a node after its tasks finish. A node without actors goes first' : 'Use Stop to remove the last node'}
         disabled={nodes < 2}
         {...onClickUnless(isBusy, () => actions.scale(name, nodes - 1))}
       >

@@ -74,7 +74,9 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
     label: 'Stop Cluster…',
     execute: async args => {
       const cluster = await select(args, 'Stop a cluster');
-      return cluster !== null && (await confirmed(cluster.name)) && (await clusters.stop(cluster.name));
+      const body = 'This ends its tasks and actors and deletes its objects.';
+      const isConfirmed = cluster !== null && (await confirmed(`Stop cluster ${cluster.name}?`, body, 'Stop'));
+      return isConfirmed && (await clusters.stop(cluster.name));
     }
   });
 
@@ -86,6 +88,19 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
     }
   });
 
+  // Asks the user if a removed node would end actors.
+  const mayScale = async ({ name, nodes: present }: ICluster, nodes: number): Promise<boolean> => {
+    if (nodes >= present || nodes < 1) {
+      return true; // the server explains why it keeps the last node
+    }
+    const body = await server.endedByScaling(name, nodes).then(
+      ended => (ended.length ? `This ends ${ended.join(', ')}. Their state is lost.` : ''),
+      () => 'The cluster does not answer, so this may end actors. Their state would be lost.'
+    );
+    const count = present - nodes > 1 ? `${present - nodes} nodes` : 'a node';
+    return !body || (await confirmed(`Remove ${count} from ${name}?`, body, 'Remove'));
+  };
+
   commands.addCommand(CommandIDs.scale, {
     label: 'Scale Cluster…',
     execute: async args => {
@@ -94,7 +109,7 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
         return false;
       }
       const nodes = typeof args.nodes === 'number' ? args.nodes : await askForNodes(cluster);
-      return nodes !== null && (await clusters.scale(cluster.name, { nodes }));
+      return nodes !== null && (await mayScale(cluster, nodes)) && (await clusters.scale(cluster.name, { nodes }));
     }
   });
 
@@ -182,11 +197,7 @@ async function askForNodes(cluster: ICluster): Promise<number | null> {
   return value;
 }
 
-async function confirmed(name: string): Promise<boolean> {
-  const { button } = await showDialog({
-    title: `Stop cluster ${name}?`,
-    body: 'This ends its tasks and actors and deletes its objects.',
-    buttons: [Dialog.cancelButton(), Dialog.warnButton({ label: 'Stop' })]
-  });
+async function confirmed(title: string, body: string, label: string): Promise<boolean> {
+  const { button } = await showDialog({ title, body, buttons: [Dialog.cancelButton(), Dialog.warnButton({ label })] });
   return button.accept;
 }

@@ -20,7 +20,7 @@ export interface ISummary {
   /** The latest values. Only `cpus` exists before the first sample. */
   texts: { cpus: string; cpu?: string; memory?: string; tasks?: string };
   health: IHealth;
-  /** The running programs. The namespace of a notebook is its path. */
+  /** The running programs. The namespace of a notebook is its path: see `RustRayServer.notebookPath`. */
   jobs: { namespace: string[] };
 }
 

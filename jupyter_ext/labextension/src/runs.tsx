@@ -11,6 +11,10 @@ const SAVED_INTERVAL_MS = 3000;
 const MAX_INTERVAL_MS = 10000;
 /** A short list has this many rows, and as many further failed runs. It always has the running cells and maps. */
 const SHORT_ROWS = 5;
+/** The server sends this many saved runs, unless it is asked for all (`MAX_SAVED` in `runs.py`). */
+const MAX_SAVED = 50;
+/** A cluster lists this many living actors (`MAX_ACTORS` in `rustray/_cluster/head/runs.py`). */
+const MAX_ACTORS = 100;
 const DATE_FORMAT = { month: 'short', day: 'numeric', hour: '2-digit', minute: '2-digit', hourCycle: 'h23' } as const;
 
 export interface IRunActions {
@@ -36,7 +40,7 @@ function isInCard(run: IRun): boolean {
 }
 
 /** Return the runs, and whether they are current. */
-function useRuns({ cluster, isWanted, server }: IRunsProps, interval: number): [IRun[], boolean] {
+function useRuns({ cluster, isWanted, server }: IRunsProps, interval: number, all = false): [IRun[], boolean] {
   const [runs, setRuns] = React.useState<IRun[]>([]);
   const [isCurrent, setIsCurrent] = React.useState(true);
   React.useEffect(() => {
@@ -46,7 +50,7 @@ function useRuns({ cluster, isWanted, server }: IRunsProps, interval: number): [
     const poll = new Poll({
       factory: async () => {
         try {
-          setRuns(await server.runs(cluster));
+          setRuns(await server.runs(cluster, all));
           setIsCurrent(true);
         } catch (error) {
           setIsCurrent(false);
@@ -56,13 +60,16 @@ function useRuns({ cluster, isWanted, server }: IRunsProps, interval: number): [
       frequency: { interval, backoff: true, max: MAX_INTERVAL_MS }
     });
     return () => poll.dispose();
-  }, [server, cluster, isWanted, interval]);
+  }, [server, cluster, isWanted, interval, all]);
   return [runs, isCurrent];
 }
 
 export function SavedRuns(props: Omit<IRunsProps, 'cluster'>): JSX.Element {
-  const [runs, isCurrent] = useRuns({ ...props, cluster: SAVED }, SAVED_INTERVAL_MS);
-  const shared = { cluster: SAVED, actions: props.actions, isCurrent };
+  const [showsAll, setShowsAll] = React.useState(false);
+  // All runs may be thousands, so the server is asked for them less often.
+  const [runs, isCurrent] = useRuns({ ...props, cluster: SAVED }, showsAll ? MAX_INTERVAL_MS : SAVED_INTERVAL_MS, showsAll);
+  const isCut = runs.length >= MAX_SAVED;
+  const shared = { cluster: SAVED, actions: props.actions, isCurrent, isCut, onShowAll: setShowsAll };
   return (
     <div className="rr-Saved">
       <UseSignal signal={cardsChanged}>
@@ -85,10 +92,14 @@ export function Runs(props: IRunsProps): JSX.Element {
     };
   }, [cluster, runs]);
   const shared = { cluster, actions, isCurrent: isCurrent && isWanted };
+  const actors = runs.filter(run => run.kind === 'actor' && run.is_active).length;
   return (
     <>
       <RunList title="Runs" runs={runs.filter(hasElements)} {...shared} />
       <RunList title="Workspaces and actors" runs={runs.filter(run => !hasElements(run))} {...shared} />
+      {actors >= MAX_ACTORS && (
+        <p className="rr-Card-launch">{`These are the newest ${MAX_ACTORS} actors. %rustray actors lists the others.`}</p>
+      )}
     </>
   );
 }
@@ -98,16 +109,24 @@ interface IListProps {
   runs: IRun[];
   /** False if the cluster does not answer. */
   isCurrent: boolean;
+  /** Whether the server has more runs than these. */
+  isCut?: boolean;
+  /** Only the saved runs have it. Their number is unknown until the user has asked for all. */
+  onShowAll?(showsAll: boolean): void;
   cluster: string;
   actions: IRunActions;
 }
 
-function RunList({ title, runs, isCurrent, cluster, actions }: IListProps): JSX.Element | null {
+function RunList({ title, runs, isCurrent, isCut, onShowAll, cluster, actions }: IListProps): JSX.Element | null {
   const [showsAll, setShowsAll] = React.useState(false);
-  if (runs.length === 0) {
+  if (runs.length === 0 && !isCut) {
     return null;
   }
   const short = shortList(runs);
+  const toggle = () => {
+    onShowAll?.(!showsAll);
+    setShowsAll(!showsAll);
+  };
   return (
     <div className="rr-Runs" data-current={isCurrent}>
       <h4>{isCurrent ? title : `${title} (out of date)`}</h4>
@@ -116,9 +135,9 @@ function RunList({ title, runs, isCurrent, cluster, actions }: IListProps): JSX.
           <Row key={run.id} run={run} cluster={cluster} actions={actions} />
         ))}
       </ul>
-      {short.length < runs.length && (
-        <button className="rr-Link" onClick={() => setShowsAll(!showsAll)}>
-          {showsAll ? 'Show fewer' : `Show ${runs.length - short.length} more`}
+      {(short.length < runs.length || isCut) && (
+        <button className="rr-Link" onClick={toggle}>
+          {showsAll ? 'Show fewer' : onShowAll ? 'Show more' : `Show ${runs.length - short.length} more`}
         </button>
       )}
     </div>

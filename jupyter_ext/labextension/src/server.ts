@@ -129,8 +129,19 @@ export class RustRayServer {
     return this.request('POST', URLExt.join(API, encodeURIComponent(name), 'scale'), options);
   }
 
-  async runs(name: string): Promise<IRun[]> {
-    return this.request('GET', runsPath(name));
+  /** The names of the actors and workspaces that end if the cluster shrinks to this number of nodes. */
+  async endedByScaling(name: string, nodes: number): Promise<string[]> {
+    return this.request('GET', `${URLExt.join(API, encodeURIComponent(name), 'scale')}?nodes=${nodes}`);
+  }
+
+  /** The path of a notebook as clusters know it. `path` is below the server's root. */
+  async notebookPath(path: string): Promise<string> {
+    return this.request('GET', 'rustray/api/notebook' + URLExt.objectToQueryString({ path }));
+  }
+
+  /** Without `all`, the server returns only the recent saved runs. */
+  async runs(name: string, all = false): Promise<IRun[]> {
+    return this.request('GET', runsPath(name) + (all ? '?all=1' : ''));
   }
 
   async run(name: string, id: string): Promise<IRun> {

@@ -174,6 +174,15 @@ def pack_task_error(
     return _pack(error.cause, cause, task, trace.sections)
 
 
+def with_note(data: bytes, note: str) -> bytes:
+    """Add a line to the traceback of a packed error, if it has one."""
+    packed: _PackedError = marshal.loads(data)
+    if (task := packed["task"]) and task["sections"]:
+        task["text"] = f"{task['text'].rstrip()}\n{note}"
+        task["sections"].append(((), "", note))
+    return marshal.dumps(packed)  # type: ignore[arg-type]  # a TypedDict is a plain dict
+
+
 def _with_note(text: str, trace: Trace, note: str) -> tuple[str, Trace]:
     return f"{text}\n{note}", trace._replace(sections=(*trace.sections, Section((), "", note)))
 

@@ -79,6 +79,10 @@ class OwnerMetrics(NamedTuple):
         Number of runs that failed and were repeated.
     finished, map
         Only in the row of a map, its newly finished elements and its present state.
+    lost
+        Number of tasks that were waiting or running when their owner ended. Its node counts them.
+    actor
+        The id of the actor whose calls are waiting or running.
     """
 
     name: str
@@ -92,6 +96,8 @@ class OwnerMetrics(NamedTuple):
     retried: Count = 0
     finished: Count = 0
     map: MapRow | None = None
+    lost: Count = 0
+    actor: bytes = b""
 
     @property
     def has_tasks(self) -> bool:
@@ -99,7 +105,14 @@ class OwnerMetrics(NamedTuple):
 
     def present(self) -> OwnerMetrics:
         """Return this row without the numbers that count since the previous report."""
-        return OwnerMetrics(self.name, self.waiting, self.running, self.suspended, map=self.map)
+        return OwnerMetrics(
+            self.name, self.waiting, self.running, self.suspended, map=self.map, actor=self.actor
+        )
+
+    def as_lost(self) -> OwnerMetrics:
+        """Return the last row of an owner that has ended. The loss of a map is in the list of runs instead."""
+        tasks = self.waiting + sum(self.running.values()) + sum(self.suspended.values())
+        return OwnerMetrics(self.name, map=self.map, lost=0 if self.map else tasks)
 
 
 class Measured(NamedTuple):
@@ -177,8 +190,16 @@ class Functions:
                 present.append(row)
         self._present[node] = present  # not earlier, because `_of` needs the previous report
 
-    def forget(self, node: str) -> None:
-        self._present.pop(node, None)
+    def forget(self, node: str, now: float) -> None:
+        self.owned(node, [row.as_lost() for row in self._present.get(node, ())], now)
+        del self._present[node]
+
+    def waiting_calls(self) -> Counter[bytes]:
+        """Return the number of waiting calls of all owners, by the id of their actor."""
+        calls = Counter[bytes]()
+        for _name, row in self._now():
+            calls[row.actor] += row.waiting
+        return calls
 
     def changes(self, everything: bool = True) -> dict[str, PackedMetrics]:
         """Return the metrics of all functions, or only of functions with reports since the previous call."""
@@ -247,7 +268,7 @@ class PackedMetrics(NamedTuple):
 
 
 _HISTOGRAMS = ("run", "wait", "memory")
-_COUNTS = ("finished", "ahead", "failed", "cancelled", "retried", "cpu")
+_COUNTS = ("finished", "ahead", "failed", "cancelled", "lost", "retried", "cpu")
 _MOST = ("longest", "peak", "last")
 
 
@@ -262,7 +283,7 @@ class FunctionMetrics:
         self.run = Histogram(SECONDS)
         self.wait = Histogram(SECONDS)
         self.memory = Histogram(BYTES)
-        self.finished = self.ahead = self.failed = self.cancelled = self.retried = 0
+        self.finished = self.ahead = self.failed = self.cancelled = self.lost = self.retried = 0
         self.longest = self.cpu = self.last = 0.0
         self.peak = 0
         self.map: MapRow | None = None
@@ -273,7 +294,7 @@ class FunctionMetrics:
         """Keep the counters, so that a view that opens later knows where the present count has started."""
         self._before_pause = {
             name: getattr(self, name) - self._elements[name]
-            for name in ("finished", "failed", "cancelled", "ahead")
+            for name in ("finished", "failed", "cancelled", "lost", "ahead")
         }
 
     def add_owned(self, row: OwnerMetrics) -> None:
@@ -281,6 +302,7 @@ class FunctionMetrics:
         self.finished += row.finished
         self.failed += row.failed
         self.cancelled += row.cancelled
+        self.lost += row.lost
         self.retried += row.retried
         if row.map:
             self._elements.update(finished=row.finished, failed=row.failed, cancelled=row.cancelled)
@@ -323,6 +345,7 @@ class FunctionMetrics:
             "finished": self.finished,
             "failed": self.failed,
             "cancelled": self.cancelled,
+            "lost": self.lost,
             "retried": self.retried,
             "running": sum(sum((*owner.running.values(), *owner.suspended.values())) for owner in present),
             "waiting": sum(owner.waiting for owner in present),

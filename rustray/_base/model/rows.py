@@ -176,6 +176,7 @@ class ActorRow(TypedDict):
     worker: ClientNumber
     pid: int
     cause: str
+    waiting: int  # the calls of all processes that have not started
 
 
 class JobRow(TypedDict):
@@ -226,6 +227,7 @@ class FunctionRow(TypedDict):
     finished: int
     failed: int
     cancelled: int
+    lost: int  # with their owners. It may include the runs of `ahead`
     retried: int
     running: int
     waiting: int

@@ -162,7 +162,7 @@ class RaftThread:
     # -- called in the replica's thread
 
     def put(self, item: Proposal | AppliedState | bytes) -> None:
-        """Process a command, the state for a snapshot, or data that the leader sends to the other heads."""
+        """Process a command, the state for a snapshot, or data for the other heads."""
         self._inbox.append(item)
         self._wake()
 
@@ -262,8 +262,7 @@ class RaftThread:
         if isinstance(item, AppliedState):
             self._snapshots.provide(*item)
         elif isinstance(item, bytes):
-            if self._leading is not None:
-                self._transport.broadcast(item)
+            self._transport.broadcast(item)
         elif item.term != self._leading:
             self._emit(self._replica.on_refused, item.operation, "not_leader")
         elif not item.entries:

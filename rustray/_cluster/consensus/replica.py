@@ -97,7 +97,7 @@ class Replica:
     bind
         "host:port" to listen on; "" for `address`. A single head does not listen.
     on_broadcast
-        Called with the data of a `broadcast` by the leader.
+        Called with the data of a `broadcast` by another head.
     on_failed
         Called with the error if the replica has stopped. The process should then end.
     timing, compact_entries, segment_bytes
@@ -199,7 +199,7 @@ class Replica:
             self._loop.call_soon(callback, refused)
 
     def broadcast(self, data: bytes) -> None:
-        """Send data to the other heads if this head is the leader. The data is not in the log and may be lost."""
+        """Send data to the other heads of the same term. The data is not in the log and may be lost."""
         self._thread.put(data)
 
     def close(self) -> None:
@@ -336,8 +336,7 @@ class Replica:
             self._answer(operation, self._apply(pending.command))
 
     def on_broadcast(self, data: bytes) -> None:
-        if not self.is_leader:
-            self._on_broadcast(data)
+        self._on_broadcast(data)
 
     def on_stopped(self, error: BaseException) -> None:
         self.on_deposed()

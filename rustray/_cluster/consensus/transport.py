@@ -71,7 +71,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
     """The connections to the other heads. A single head does not listen.
 
     `round` is the number of the tick. Messages to followers contain it, and their answers return it. `on_broadcast` is
-    called with the data of each broadcast by the leader. Raises ClusterStartError if the port is not available.
+    called with the data of each broadcast of this term. Raises ClusterStartError if the port is not available.
     """
 
     def __init__(
@@ -313,7 +313,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         self._onMessageReceived(peer.node, message)
 
     def _on_broadcast(self, peer: _Peer, message: Message) -> None:
-        if message["term"] == self._raft.raftCurrentTerm and self._raft.leader_address == peer.node.address:
+        if message["term"] == self._raft.raftCurrentTerm:
             self._take_broadcast(message["data"])
 
     _HANDLERS = {

@@ -10,11 +10,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
+from rustray._base.model.ids import node_of
 from rustray._base.model.launches import LABEL
 from rustray._base.model.option_checks import time_span
 from rustray._base.text import counted, launch_lines, short_duration
 from rustray._base.text.table import html_table
-from rustray._base.wire.messages.queries import ListLaunches
+from rustray._base.wire.messages.queries import ListActors, ListJobs, ListLaunches
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.local_health import local_health, restartable
@@ -150,9 +151,9 @@ class Cluster:
     ) -> Cluster:
         """Change the number of nodes on this machine, or of the nodes that a launcher starts on other machines.
 
-        On this machine, new nodes have the same settings as the first ones. The newest nodes are removed first. They
-        have up to a minute to finish their tasks. 0 nodes need `force`, because programs on this machine lose their
-        connection, and the cluster loses its objects.
+        On this machine, new nodes have the same settings as the first ones. Nodes without programs and actors are
+        removed first, and of these the newest. They have up to a minute to finish their tasks. 0 nodes need `force`,
+        because programs on this machine lose their connection, and the cluster loses its objects.
 
         Nodes on other machines start later: `launches` and `rustray status` show why they are still waiting.
 
@@ -198,16 +199,29 @@ class Cluster:
             if not self.processes:
                 raise ClusterStartError(f"The cluster {self.name!r} is no longer running.")
             self._check_heads()
-            running = [
-                process
-                for process in self.processes
-                if process.role == "node" and LABEL not in process.labels
-            ]
+            running = self._own_nodes()
             if nodes > len(running):
                 add_nodes(self._group, nodes - len(running))
-            processes.end_processes(running[nodes:], signal.SIGUSR1, DRAIN_TIMEOUT_S)
+            elif nodes < len(running):
+                processes.end_processes(self._leaving_nodes(nodes), signal.SIGUSR1, DRAIN_TIMEOUT_S)
             registry.remove_killed(self._members(), "node")  # killed nodes no longer count as missing
         return self
+
+    def _own_nodes(self) -> list[Process]:
+        return [
+            process for process in self.processes if process.role == "node" and LABEL not in process.labels
+        ]
+
+    def _leaving_nodes(self, remaining: int) -> list[Process]:
+        """Return the nodes that `scale` removes. The oldest stays longest, because programs connect to it."""
+        nodes = self._own_nodes()
+        with suppress(RustRayError), self.contact() as contact:  # a broken cluster can also shrink
+            jobs = contact.query_within(LAUNCHES_TIMEOUT_S, ListJobs())
+            actors = contact.query_within(LAUNCHES_TIMEOUT_S, ListActors())
+            with_jobs = {node_of(job["client"]) for job in jobs if job["end"] is None}
+            with_actors = {actor["node"] for actor in actors if actor["state"] != "DEAD"}
+            nodes.sort(key=lambda node: (node.number not in with_jobs, node.name not in with_actors))
+        return nodes[remaining:]
 
     def repair(self) -> Sequence[str]:
         """Start the dead heads and nodes of this machine again, with their earlier settings.

@@ -274,7 +274,7 @@ class NodeMetrics(HeadPart):
 
     def forget(self, node: str) -> None:
         self.samples.forget(node)
-        self.functions.forget(node)
+        self.functions.forget(node, self._wall())
         for table in (self.running, self.network, self.head_rtt, self._received):
             table.pop(node, None)
 
@@ -305,6 +305,12 @@ class HistoryChanges(Message):
     heads_up: dict[str, bool]
 
 
+class MissedEvents(Message):
+    """From a follower to a leader that has started after these events."""
+
+    events: list[ClusterEvent]
+
+
 class History:
     """The metrics that every head has, so that the plots and counters continue when another head becomes the leader.
 
@@ -319,6 +325,7 @@ class History:
         self.errors = ErrorLog()
         self.cluster_events: deque[ClusterEvent] = deque(maxlen=MAX_EVENTS)
         self._sent_events: list[ClusterEvent] = []
+        self._missed: list[ClusterEvent] = []
         self._heads_up: dict[str, bool] = {}
         """By address. A head appears when a leader first reaches it, because the heads start one after another."""
         self._epoch = 0
@@ -369,18 +376,39 @@ class History:
         packed = encode([changes])
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
 
+    def missed_events(self) -> bytes:
+        """Return the message for a leader that lacks the earlier events, or b""."""
+        return encode([MissedEvents(self._missed)]) if self._missed else b""
+
+    def _add_missed(self, events: Iterable[ClusterEvent]) -> list[ClusterEvent]:
+        """Add those events that are older than all known ones, as far as they fit. Return them."""
+        known = self.cluster_events
+        older = [event for event in events if not known or event.time < known[0].time]
+        older = older[max(0, len(older) + len(known) - MAX_EVENTS) :]
+        known.extendleft(reversed(older))
+        for event in older:
+            if event.kind in ("head down", "head back"):  # so that `on_heads` records its return
+                self._heads_up[event.subject] = event.kind == "head back"
+        return older
+
     def apply(self, packed: bytes) -> None:
-        """Apply the `changes` of the leader. Messages of earlier leaders are ignored."""
-        (changes,) = decoder_of(HistoryChanges).decode(packed)
-        if isinstance(changes, HistoryChanges) and changes.epoch >= self._epoch:
+        """Apply a message of another head. The `changes` of earlier leaders are ignored."""
+        (changes,) = decoder_of(HistoryChanges, MissedEvents).decode(packed)
+        if isinstance(changes, MissedEvents):
+            self._add_missed(changes.events)
+        elif isinstance(changes, HistoryChanges) and changes.epoch >= self._epoch:
+            if changes.epoch > self._epoch:  # its list of events may come only much later
+                self._missed = list(self.cluster_events)
             self._epoch = changes.epoch
             self._heads_up = changes.heads_up
             self.samples.apply(changes.cluster, changes.nodes)
             if changes.usage is not None:
                 self.samples.history.restore(changes.usage)
             if changes.cluster_events is not None:
+                own = list(self.cluster_events)
                 self.cluster_events.clear()
                 self.cluster_events.extend(changes.cluster_events)
+                self._missed = self._add_missed(own)
             self.functions.apply(changes.functions)
             self.events.add(changes.events)
             self.runs.add(changes.runs)

@@ -67,7 +67,6 @@ class HeadProcess(Daemon[HeadSettings]):
         """None while this head is not the leader."""
         self._elections = 0
         self._history = History()
-        self._history_timer: asyncio.TimerHandle | None = None
 
     async def begin(self) -> None:
         """Listen for nodes and start the replica."""
@@ -119,6 +118,8 @@ class HeadProcess(Daemon[HeadSettings]):
         except OSError as error:  # without the file, clients cannot find the address
             raise ClusterStartError(f"{self.folder} cannot be written: {error}") from error
         self._check_vote(self._replica.waiting)
+        if others:
+            self._share_history()
         self.report_ready()
 
     def _check_vote(self, previous: str) -> None:
@@ -163,19 +164,22 @@ class HeadProcess(Daemon[HeadSettings]):
             idle_s=self.settings.idle_s,
             stop=self.stop,
         )
-        if len(self._heads) > 1:
-            self._send_history()
         self.update_registry(leads=True, epoch=result["epoch"])
 
     async def _accepts_connections(self, address: str) -> bool:
         return await accepts_connections(address)
 
-    def _send_history(self) -> None:
-        assert self._replica is not None
-        self._history_timer = self.loop.call_later(SEND_EVERY_S, self._send_history)
-        self._history.on_heads(self._replica.heads(), time.time())
-        if changes := self._history.changes():
-            self._replica.broadcast(changes)
+    def _share_history(self) -> None:
+        if self._replica is None or self.stopping:
+            return
+        self.loop.call_later(SEND_EVERY_S, self._share_history)
+        heads = self._replica.heads()
+        leads = self._connections is not None
+        # Without a leader, each head keeps its own record. Two of three heads may be dead.
+        if leads or all(head["state"] != "leader" for head in heads):
+            self._history.on_heads(heads, time.time())
+        if message := self._history.changes() if leads else self._history.missed_events():
+            self._replica.broadcast(message)
 
     def _on_follower(self) -> None:
         if self._connections is not None:
@@ -187,9 +191,6 @@ class HeadProcess(Daemon[HeadSettings]):
         if self._connections is not None:
             self._connections.close()
             self._connections = None
-        if self._history_timer is not None:
-            self._history_timer.cancel()
-            self._history_timer = None
 
     def _on_failed(self, error: BaseException) -> None:
         log.critical("this head stops because its log has failed: %s", error)

@@ -132,6 +132,7 @@ class MetricsCollector:
 
     def forget(self, client: ClientNumber) -> None:
         self._last_ended.pop(client, None)
+        self._owned += [row.as_lost() for row in self._present.get(client, ())]
         if (self._present.pop(client, None), self._running.pop(client, None)) != (None, None):
             self._changed = True
 

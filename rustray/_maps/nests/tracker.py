@@ -19,6 +19,8 @@ TICK_S = 1.0
 """The time between two checks of the kernel. The preview and the saved state are renewed no more often."""
 WITHOUT_KERNEL = "Its kernel has ended before the end of the cell."
 STOPPING = "The cell stops when it reaches its next loop. To stop it now, interrupt its kernel."
+NestEnd = tuple[RunState, Sequence[Failure]]
+"""The arguments of `NestTracker.finish`."""
 
 
 class NestTracker(RunTracker):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import datetime
 import os
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from fractions import Fraction
 from itertools import islice
@@ -17,6 +18,9 @@ from rustray._base.text.hidden_names import with_user_names
 
 MAX_COLUMNS = 12
 MAX_CHARS = 40
+MAX_PATH_CHARS = 200
+"""Paths may differ only in a folder far from their end."""
+_LAST_WORD = re.compile(r"([\W_]?[^\W_]*)$")
 MAX_EXACT = 2**53
 """A browser reads each number as a float, which has no larger exact integers."""
 MAX_MAGNITUDE = 1e300
@@ -43,7 +47,7 @@ def cell_of(value: Any) -> Cell:
     if isinstance(value, float):
         return float(value)
     if isinstance(value, str | PurePath):
-        return shortened(os.fspath(value))
+        return shortened(text := os.fspath(value), MAX_PATH_CHARS if "/" in text else MAX_CHARS)
     if isinstance(value, datetime.date):
         return date_text(value.isoformat())
     if kind.__module__.partition(".")[0] in ARRAY_LIBRARIES and getattr(value, "shape", None) == ():
@@ -64,6 +68,20 @@ def cell_of(value: Any) -> Cell:
 def shortened(text: str, limit: int = MAX_CHARS) -> str:
     """A long text keeps its end, which identifies a path."""
     return str(text) if len(text) <= limit else "…" + text[1 - limit :]
+
+
+def differing_parts(texts: Sequence[str], limit: int = MAX_CHARS) -> list[str]:
+    """Shorten different texts. Long paths lose the folders that they all have, and then their common last words."""
+    if len(set(texts)) > 1 and max(map(len, texts)) > limit:
+        paths = [text.split("/") for text in texts]
+        common = set(paths[0]).intersection(*paths)
+        texts = ["/".join(part for part in path if part not in common) or path[-1] for path in paths]
+        while max(map(len, texts)) > limit:
+            starts, ends = zip(*(_LAST_WORD.split(text)[:2] for text in texts), strict=True)
+            if len(set(ends)) > 1 or not all(starts):
+                break
+            texts = starts
+    return [shortened(text, limit) for text in texts]
 
 
 def cell_text(cell: Cell) -> str:

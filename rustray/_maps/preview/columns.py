@@ -10,11 +10,12 @@ from typing import NamedTuple
 
 from rustray._base.model.previews import Cell, is_finite
 from rustray._base.text import colours
-from rustray._maps.preview.cells import cell_text, shortened
+from rustray._maps.preview.cells import cell_text, differing_parts
 
 MAX_LABELS = 20
 """More texts do not fit on an axis."""
 MAX_LABEL_CHARS = 16
+_TRUTH: dict[Cell, int | None] = {"True": 1, "False": 0, None: None}
 _DATE = re.compile(r"\d{4}-\d\d-\d\d( \d\d:\d\d.*)?")
 
 
@@ -45,7 +46,9 @@ class Column(NamedTuple):
     def of(cls, name: str, cells: Sequence[Cell], *, is_parameter: bool = False) -> Column:
         kind = Kind.NUMBER
         numbers = [cell if is_finite(cell) else None for cell in cells]
-        if not any(isinstance(cell, int | float) for cell in cells):
+        if not is_parameter and any(cells) and _TRUTH.keys() >= set(cells):
+            numbers = [_TRUTH[cell] for cell in cells]
+        elif not any(isinstance(cell, int | float) for cell in cells):
             kind = Kind.DATE
             numbers = list(map(_timestamp, cells))
         places = dict(zip(cells, numbers, strict=True))
@@ -81,8 +84,8 @@ class Column(NamedTuple):
 
     @property
     def labels(self) -> list[str]:
-        """The short texts of the ranks. A long text keeps its end, which identifies a path."""
-        return [shortened(cell_text(cell), MAX_LABEL_CHARS) for cell in self.ranks]
+        """The short texts of the ranks."""
+        return differing_parts(list(map(cell_text, self.ranks)), MAX_LABEL_CHARS)
 
     @property
     def colours(self) -> dict[Cell, str]:

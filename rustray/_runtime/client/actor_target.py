@@ -63,7 +63,7 @@ def call_name(actor: str, function: str) -> str:
     `function` is "METHOD", "METHOD@GROUP" or "METHOD@GROUP@NAME".
     """
     if "@" not in function:
-        return f"{actor}.{function}"
+        return f"{actor}.{_SHOWN_AS.get(function, function)}"
     method, _group, name = (*function.split("@", 2), "")[:3]
     return name or f"{actor}.{method}"
 
@@ -165,3 +165,5 @@ READY = "__ray_ready__"
 CALL = "__ray_call__"
 OF_EVERY_ACTOR = {TERMINATE: Method(), READY: Method(), CALL: Method()}
 """Methods of every actor: end the actor, report that it is ready, and call a function with the actor's instance."""
+_SHOWN_AS = {READY: "__init__", TERMINATE: "__del__"}
+"""A call of READY only waits for the constructor, and fails with it."""

@@ -16,13 +16,15 @@ from collections.abc import Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import Any
 
+from rustray._base.errors.error_packing import with_note
 from rustray._base.errors.short_values import MAX_ITEMS, named
-from rustray._base.wire.messages.tasks import Call, Pickled, Plain, Stored, Value
+from rustray._base.wire.messages.tasks import Call, Dependency, Pickled, Plain, Stored, Value
 from rustray._integrations import pandas_timestamps
-from rustray._runtime.client.records import Task, with_dependencies
+from rustray._runtime.client.records import FirstCall, Position, Task, with_dependencies
 
 MAX_PICKLE = 4096
 """Larger pickles are not read."""
+MAX_FIRST_CALLS = 3
 _NUMBER_FORMATS = {
     "b1": "?",
     "f2": "e",
@@ -130,6 +132,35 @@ def input_of_call(call: Call) -> str:
     for dep in call.deps:
         (args if isinstance(dep.position, int) else kwargs)[dep.position] = outline(dep.value)  # type: ignore[index]
     return input_text(args, kwargs)
+
+
+def first_calls(task: Task) -> Sequence[FirstCall]:
+    """Return the calls from which the arguments of a task stem, or else its own call. This keeps no object alive."""
+    if task.output is not None:  # maps, cells and pools name their inputs themselves
+        return ()
+    positions: Sequence[Position] = ()
+    if task.deps:
+        if inherited := _inherited_calls(task):
+            return inherited
+        positions = [position for position, _entry in task.deps]
+    is_small = task.weight <= MAX_PICKLE
+    return ((task.target.name_of(task), task.args if is_small else Stored(b""), positions),)
+
+
+def _inherited_calls(task: Task) -> Sequence[FirstCall]:
+    calls = {id(call): call for _position, entry in task.deps for call in entry.first_calls}
+    return tuple(islice(calls.values(), MAX_FIRST_CALLS + 1))
+
+
+def with_first_inputs(task: Task, error: bytes) -> bytes:
+    """Add the first calls of its chain to the packed error of a task. Its own arguments may only be "<DataFrame>"."""
+    texts = []
+    for name, args, positions in () if task.output else _inherited_calls(task):
+        refs = [Dependency(at, Stored(b"")) for at in positions if not isinstance(at, bytes)]
+        texts.append(f"{name}({input_of_call(Call(0, args=args, deps=refs))})")
+    if texts[MAX_FIRST_CALLS:]:
+        texts[-1] = "and others"
+    return with_note(error, f"Its arguments come from {', '.join(texts)}.") if texts else error
 
 
 def input_of(task: Task) -> str:

@@ -11,7 +11,6 @@ from rustray._base.text.colours import (
     CANCELLED,
     DONE,
     FAILED,
-    RUNNING,
     TRACK,
 )
 
@@ -69,7 +68,7 @@ class Bar(NamedTuple):
     def html(self) -> str:
         name = f"<b>{escape(self.name)}</b> " if self.name else ""
         line = f"{name}<span>{escape(self.words())}</span>"
-        return laid_out(line, colour_bar(self.total, self.done, self.failed, self.stopped, self.running))
+        return laid_out(line, colour_bar(self.total, self.done, self.failed, self.stopped))
 
 
 def task_counts(
@@ -81,12 +80,12 @@ def task_counts(
     return [amount, *(f"{count:,} {how}" for how, count in others if count)]
 
 
-def colour_bar(total: int | None, done: int, failed: int = 0, stopped: int = 0, running: int = 0) -> str:
-    """Return a drawing in HTML, or "" if the total is unknown."""
+def colour_bar(total: int | None, done: int, failed: int = 0, stopped: int = 0) -> str:
+    """Return a drawing in HTML, or "" if the total is unknown. Running steps would fill the bar before any is done."""
     if total is None:
         return ""
-    parts = ((done, DONE), (failed, FAILED), (stopped, CANCELLED), (running, RUNNING))
-    whole = max(total, done + failed + stopped + running) or 1
+    parts = ((done, DONE), (failed, FAILED), (stopped, CANCELLED))
+    whole = max(total, done + failed + stopped) or 1
     filled = "".join(
         f'<div style="width:{100 * count / whole:.1f}%;background:{colour}"></div>'
         for count, colour in parts

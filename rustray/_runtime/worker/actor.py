@@ -93,7 +93,9 @@ class ConcurrentCalls(ABC):
             self.host.end(end.text)  # before the caller can make another call
         # Usually the caller waits for the end of the process, because open files are written then. Other running calls
         # could delay this end. In this case, the caller receives the error now. Callers of TERMINATE always wait.
-        answers_now = end.code == 0 and len(self.running) > 1 and not task.name.endswith(TERMINATE)
+        answers_now = (
+            end.code == 0 and len(self.running) > 1 and task.name != call_name(self.host.name, TERMINATE)
+        )
         if answers_now and isinstance(task.channel, ResultSender):
             error = ActorDiedError._of(self.host.name, end.text, self.host.id)
             failure = TaskFailure(error_packing.pack_system_error(error), is_intended=True)
@@ -256,8 +258,8 @@ class ActorHost:
             raise AttributeError(f"Actor {self.name} has no method {name!r}.") from None
         return method
 
-    def _terminate(self) -> None:
-        raise ActorExit
+    def _terminate(self, reason: str = "its program has asked it to exit") -> None:
+        raise Exit(reason, 0)
 
     def take(self, channel: Submitter, calls: list[Call]) -> bool:
         """Receive calls. Return False if the main thread must run them one after another."""

@@ -337,7 +337,7 @@ SLOW_S = RATE_S / 2
 SHOWN_S = 86_400.0
 """How long a function without tasks stays in the list."""
 
-ENDS = ("finished", "failed", "cancelled")
+ENDS = ("finished", "failed", "cancelled", "lost")
 """Counters of ended tasks, by outcome."""
 REPORT_S = 2.5
 """Within this time both the workers and the owners of a task have reported its end."""
@@ -357,6 +357,8 @@ class ProgressRow:
         Estimated time until all tasks are done; None if unknown.
     last_active
         Seconds since the epoch.
+    lost
+        The tasks that were unfinished when their program ended.
     """
 
     name: str
@@ -370,6 +372,7 @@ class ProgressRow:
     remaining_s: float | None
     last_active: float
     is_map: bool = False
+    lost: int = 0
 
     @property
     def active(self) -> bool:
@@ -494,11 +497,15 @@ def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRo
     rate = 0.0
     if last > first and now - function.last_active < RATE_S:
         rate = max(0.0, (ended_last - ended_first) / (last - first))
+    done, failed, cancelled, lost = map(function.ended, ENDS)
     running, waiting = function.remaining(now)
+    if lost and not (function.counters["running"] or function.counters["waiting"]):
+        # The last report of the owner has missed the latest runs, and no report will follow.
+        running = waiting = 0
+        lost = max(0, lost - int(function.counters["ahead"] - function.start_ahead))
     left = running + waiting
     mean = function.counters["mean_s"]
     expected_rate = running / mean if mean else 0.0
-    done, failed, cancelled = map(function.ended, ENDS)
     if mean and mean > SLOW_S and done + failed:
         rate = expected_rate
     pace = rate or expected_rate
@@ -509,9 +516,10 @@ def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRo
         cancelled,
         running,
         waiting,
-        total=done + failed + cancelled + left,
+        total=done + failed + cancelled + lost + left,
         rate=rate,
         remaining_s=pace_left(left, pace, now - function.last_end) if left else None,
         last_active=function.last_active,
+        lost=lost,
     )
     return [row]

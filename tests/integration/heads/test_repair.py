@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,10 +13,11 @@ import pytest
 
 import rustray
 from rustray import clusters, kv
-from rustray._base.wire.messages.queries import ListHeads
+from rustray._base.wire.messages.queries import GetHealthReport, ListHeads
 from rustray._base.wire.security import split_address
 from rustray._cluster.deploy import repair
 from rustray._cluster.deploy.registry import Process
+from rustray._cluster.head.metrics import SEND_EVERY_S
 from rustray._runtime.client.session import current
 from rustray._ui.cli import main
 from rustray.errors import ClusterStartError, VersionMismatchError
@@ -37,6 +39,30 @@ def head_states() -> list[str]:
 def kill(process: Process, number: int = signal.SIGKILL) -> None:
     os.kill(process.pid, number)
     eventually(lambda: not process.is_running)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leader_dies", [True, False])
+def test_the_events_have_both_dead_heads_at_the_time_of_their_death(leader_dies: bool) -> None:
+    cluster = clusters.start("outage", num_cpus=1, heads=3)
+    rustray.init("outage")
+    eventually(lambda: "unreachable" not in head_states())
+    time.sleep(3 * SEND_EVERY_S)  # a head that no other has seen yet counts as starting
+    heads = sorted(cluster.processes[:3], key=lambda head: head.leads != leader_dies)[:2]
+    for head in heads:
+        kill(head)
+    time.sleep(5 * SEND_EVERY_S)  # nothing can be asked during the outage
+    repaired = time.time()
+    cluster.repair()
+
+    def times(kind: str) -> dict[str, float]:
+        events = current().requests.query(GetHealthReport()).events
+        return {event.subject: event.time for event in events if event.kind == kind}
+
+    eventually(
+        lambda: times("head down").keys() == times("head back").keys() == {head.address for head in heads}
+    )
+    assert max(times("head down").values()) < repaired < min(times("head back").values())
 
 
 @pytest.mark.slow

@@ -157,7 +157,7 @@ def test_the_plots_fit_the_loop(loop: str) -> None:
     ("inputs", "labels"),
     [
         ("['svm', 'ridge', 'forest']", ["svm", "ridge", "forest"]),
-        ("files", ["…/2024/run_7.csv", "…/2024/run_8.csv"]),
+        ("files", ["run_7.csv", "run_8.csv"]),
         ("[None, 5, 10]", ["None", "5", "10"]),
     ],
 )

@@ -42,6 +42,7 @@ def an_actor(name: str, how: str) -> dict[str, Any]:
         "restarts": 0,
         "detached": False,
         "cause": "",
+        "waiting": 0,
         "created": 1.0,
     }
 

@@ -20,8 +20,9 @@ from rustray._cells.cell_client import known_clients
 from rustray._integrations.ipykernel import is_console, is_restart, is_restarting
 from rustray._loops.kernel.notes.idle_cpus import GAIN
 from rustray._maps import progress
-from rustray._maps.driver.card import CLOCK_S, NEWS_S, MapCard
+from rustray._maps.driver.card import CLOCK_S, NEWS_S, YOUNG_S, MapCard
 from rustray._maps.loops.kind import loop_of
+from rustray._maps.nests.tracker import NestEnd
 from rustray._maps.records import Origin, Status
 from rustray._maps.state import MapState
 from rustray._maps.tracker import failures_of
@@ -79,7 +80,7 @@ class CellCards:
         if not loop_of(state).part.cell:
             return MapCard(state, id)
         if self._card is None:
-            self._card = CellCard(state, id)
+            self._card = CellCard(state, id, self._update)
         else:
             self._card.follow(state, id)
         return self._card
@@ -135,27 +136,32 @@ class CellCards:
         )  # its execution has reported it
         failures = [] if is_known else failures_of(error)
         if is_interrupt and (is_restarting() if latest.stopped else is_restart()):
-            card.close(None, b"")  # the cell server reports the loss of this kernel, after the last execution
+            card.close(None)  # the cell server reports the loss of this kernel, after the last execution
             return
-        preview = b""
         try:
-            for client in known_clients(self._session) if self._session.ended is None else ():
-                with contextlib.suppress(RustRayError):  # then the run is lost with its cell server
-                    preview = client.end_nest(self._id, outcome, failures)
+            card.last_preview = self._update((outcome, failures))
         finally:
-            card.close(outcome, preview)
+            card.close(outcome)
+
+    def _update(self, end: NestEnd | None = None) -> bytes:
+        """See `CellServer.update_nest`. If the server is gone, the run is lost, and has no preview."""
+        if self._session.ended is None and (clients := known_clients(self._session)):
+            with contextlib.suppress(RustRayError):
+                return clients[-1].update_nest(self._id, end)
+        return b""
 
 
 class CellCard(MapCard):
     """Shows one execution after another. A thread sends the updates, also while the outer lines run."""
 
-    def __init__(self, state: MapState, id: str) -> None:
+    def __init__(self, state: MapState, id: str, read_preview: Callable[[], bytes]) -> None:
         super().__init__(state, id)
         self._started = state.started
         self._sites: dict[str, SiteTotals] = {}
         self._earlier_notes: dict[str, None] = {}
         self._outcome: RunState | None = None
-        self._last_preview = b""
+        self.last_preview = b""
+        self._read_preview = read_preview
         self._has_news = False
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._send_updates, name="rustray-nest-card", daemon=True)
@@ -165,7 +171,6 @@ class CellCard(MapCard):
         with self.state.changed:  # an update must not count it twice
             self._sites = self.totals()
             self._earlier_notes = dict.fromkeys([*self._earlier_notes, *progress.sentences(self.state)])
-            self._last_preview = self._packed_preview
             self.state, self.id = state, id
 
     def add_time(self, seconds: float) -> None:
@@ -188,7 +193,7 @@ class CellCard(MapCard):
 
     @property
     def _packed_preview(self) -> bytes:
-        return (not self._outcome and self.state.report.preview) or self._last_preview
+        return self.last_preview
 
     @property
     def _is_final(self) -> bool:
@@ -216,18 +221,19 @@ class CellCard(MapCard):
         while not self._closed.wait(NEWS_S):
             if self._has_news or time.monotonic() - self._shown >= CLOCK_S:
                 self._has_news = False
+                if self._elapsed_s >= YOUNG_S:
+                    self.last_preview = self._read_preview() or self.last_preview
                 super()._publish()
 
     def _print_end(self) -> None:
         if self._closed.is_set():
             super()._print_end()
 
-    def close(self, outcome: RunState | None, preview: bytes) -> None:
+    def close(self, outcome: RunState | None) -> None:
         """Send the last update. Without an `outcome`, JupyterLab gets the end of the run from its server."""
         self._closed.set()
         if self._thread.is_alive():
             self._thread.join()
-        self._last_preview = preview or self._packed_preview
         self._outcome = outcome
         if self._shown:
             super()._publish()

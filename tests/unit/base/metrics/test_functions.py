@@ -59,9 +59,10 @@ def test_latest_report_of_a_node_replaces_the_previous_one() -> None:
         {"function": "g", "state": "suspended", "node": "n2", "count": 1},
     ]
     functions.owned("n1", [], NOW)
-    functions.forget("n2")
+    functions.forget("n2", NOW)
     assert functions.tasks({}) == []
     assert {row["name"]: row["running"] for row in functions.rows()} == {"f": 0, "g": 0}
+    assert {row["name"]: row["lost"] for row in functions.rows()} == {"f": 1, "g": 0}
 
 
 def test_latest_reported_functions_come_first() -> None:

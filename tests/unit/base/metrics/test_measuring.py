@@ -81,7 +81,7 @@ def test_present_state_is_repeated_and_counters_are_reported_once() -> None:
     assert [sum(row[at] for row in rows) for at in (6, 7, 8)] == [1, 1, 1]
     assert report() == [OwnerMetrics._make(owned(waiting=2))]
     metrics.forget(5)
-    assert report() == []
+    assert report() == [OwnerMetrics("f", lost=2)]
     assert metrics.take() is None
 
 

@@ -110,9 +110,9 @@ def test_the_html_of_a_bar_has_coloured_parts_and_escapes_names() -> None:
         (25.0, DONE),
         (5.0, FAILED),
         (10.0, CANCELLED),
-        (20.0, RUNNING),
     ):
         assert f"width:{part}%;background:{colour}" in html
+    assert RUNNING not in html, "running tasks would fill the bar before any is done"
     assert "width" not in Bar("", 3, None).html()
 
 

@@ -140,6 +140,31 @@ def test_the_next_leader_records_the_death_and_the_return_of_a_head() -> None:
     ]
 
 
+def test_a_restarted_leader_learns_of_the_outage_from_the_surviving_head() -> None:
+    def heads(**states: str) -> Any:
+        return [{"address": address, "state": state} for address, state in states.items()]
+
+    survivor, restarted = History(), History()
+    survivor.on_heads(heads(a="leader", b="follower", c="follower"), 1.0)
+    survivor.on_heads(heads(a="unreachable", b="unreachable", c="follower"), 2.0)
+    survivor.on_heads(heads(a="follower", b="unreachable", c="follower"), 20.0)
+    restarted.become_leader(2)
+    restarted.cluster_events.append(ClusterEvent(21.0, "leader", "a"))
+    survivor.apply(restarted.changes())
+    for _ in range(2):  # it repeats its message until the leader's list has these events
+        restarted.apply(survivor.missed_events())
+    restarted.on_heads(heads(a="leader", b="follower", c="follower"), 22.0)
+    survivor.apply(restarted.changes())
+    assert survivor.cluster_events == restarted.cluster_events and not survivor.missed_events()
+    assert [event[:3] for event in restarted.cluster_events] == [
+        (2, "head down", "a"),
+        (2, "head down", "b"),
+        (20, "head back", "a"),
+        (21, "leader", "a"),
+        (22, "head back", "b"),
+    ]
+
+
 def test_close_events_share_a_mark_with_the_worst_first() -> None:
     events = [ClusterEvent(NOW - ago, "joined", "a") for ago in (70, 30, *[10] * 9)]
     events.append(ClusterEvent(NOW - 9.5, "lost", "b", "no message"))

@@ -1,0 +1,102 @@
+"""What a notebook and the dashboard report about fetched cells, edited actors and abandoned tasks."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rustray import clusters
+from rustray._base.wire.messages.queries import ListErrors, ListFunctionMetrics, ListRuns
+from rustray._ui.dashboard.overview_tables import runs_table
+from rustray._ui.dashboard.readers import Answers, Progress
+from tests.support import eventually
+from tests.support.notebook import Notebook
+
+CONNECT = "%load_ext rustray\n%rustray init reports"
+
+
+@pytest.fixture(scope="module")
+def query() -> Iterator[Any]:
+    cluster = clusters.start("reports", num_cpus=2)
+    with cluster.contact() as contact:
+        yield contact.query
+    cluster.stop()
+
+
+@pytest.fixture(scope="module")
+def notebook(query: Any) -> Iterator[Notebook]:
+    with contextlib.closing(Notebook()) as opened:
+        assert not opened.run(CONNECT).error
+        yield opened
+
+
+def overview(query: Any) -> list[tuple[str, str, str]]:
+    """Return the name, the state and the counts of each row."""
+    progress = Progress()
+    progress.add(query(ListFunctionMetrics(False)), time.time())
+    answers = Answers(
+        runs=query(ListRuns()), errors=query(ListErrors()), function_metrics=progress.current(time.time())
+    )
+    rows: Any = runs_table(answers, time.time())["rows"]
+    return list(zip(rows["name"], rows["state"], rows["details"], strict=True))
+
+
+@pytest.mark.parametrize("command", ["status", "explain", "actors", "runs"])
+def test_a_command_shows_its_result_in_any_line(notebook: Notebook, command: str) -> None:
+    last = notebook.run(f"%rustray {command}")
+    assert last.value and not last.displays
+    assert len(notebook.run(f"%rustray {command}\nx = 1").displays) == 1
+    assert len(notebook.run(f"for _ in range(2):\n    %rustray {command}").displays) == 2
+    assert not notebook.run(f"kept = %rustray {command}").displays
+
+
+def test_a_second_get_raises_if_the_variables_were_replaced(notebook: Notebook) -> None:
+    for name in "good", "bad":
+        notebook.run(f"%%remote -b --name {name}\nmodel = [{name!r}]")
+    notebook.run("%rustray get good")
+    assert notebook.run("%rustray get good").text["stdout"] == "Already fetched from good: model.\n"
+    notebook.run("%rustray get bad")
+    assert "the notebook has replaced `model` since" in notebook.run("%rustray get good").text["stderr"]
+    notebook.run("%%remote -b --name good\nmodel = ['better']")
+    assert notebook.run("%rustray get good\nmodel").value == "['better']"
+
+
+@pytest.mark.parametrize("method", ["def", "async def"])
+def test_a_replaced_actor_is_no_failure(notebook: Notebook, query: Any, method: str) -> None:
+    for version in 1, 2:
+        assert not notebook.run(
+            f"%%actor nm --name nm\nclass Counter:\n    {method} read(self): return {version}"
+        ).error
+    notebook.run("del nm")
+    assert "its cell has replaced it" in [run.error.partition(" (")[0] for run in query(ListRuns())]
+    assert notebook.run("%%actor broken\nclass Broken:\n    def __init__(self): 1 / 0").error
+    eventually(lambda: query(ListErrors()))
+    assert [group.function for group in query(ListErrors())] == ["Broken.__init__"]
+    assert "__ray" not in repr([query(ListFunctionMetrics(False)), query(ListRuns())])
+    assert not [row for row in overview(query) if row[1] == "failed"]
+
+
+@pytest.mark.parametrize("crash", [False, True])
+def test_the_tasks_of_an_ended_kernel_are_lost(
+    notebook: Notebook, query: Any, tmp_path: Path, crash: bool
+) -> None:
+    notebook.make_gate(tmp_path / "gate")
+    name = f"nap_{crash}"
+    notebook.run(f"@rustray.remote\ndef {name}(held):\n    held and gate.wait()")
+    notebook.run(
+        f"rustray.get([{name}.remote(False) for _ in range(50)])\nrefs = [{name}.remote(True) for _ in range(50)]"
+    )
+    eventually(
+        lambda: (
+            (name, "running", "50 of 100 done, 2 running")
+            in [(*row[:2], row[2][:25]) for row in overview(query)]
+        )
+    )
+    notebook.restart(crash)
+    notebook.run(CONNECT)
+    eventually(lambda: (name, "lost", "50 of 100 done, 50 missing") in overview(query))
