@@ -46,7 +46,8 @@ def command_parser() -> Parser:
     parser = Parser("jupyter rustray", description="Manage your RustRay clusters on this machine.")
     start_command.add_commands(parser)
     start = parser.commands["start"]
-    start.set_defaults(run=run_start)
+    start.rest = "passed_on"
+    start.set_defaults(run=run_start, passed_on=[])
     start.add_argument(
         "--lab",
         action="store_true",

@@ -13,9 +13,13 @@ import psutil
 import ray
 
 from rustray._base import errors, logs
+from rustray._base.runtime_env.listing import IGNORE_FILE, KEYS, read_rules
 from rustray._base.system.programs import send_signal
+from rustray._base.system.watch import FolderWatch
 from rustray._engines import ray_package, unsupported
 from rustray._engines.ray_engine import RayEngine
+from rustray._runtime.project.folders import UNDECIDED, Root
+from rustray._runtime.project.outer_files import ProjectScanner
 
 START_ATTEMPTS = 3
 WORKER_START_S = 600
@@ -46,6 +50,21 @@ def connect(address: str, options: Mapping[str, Any]) -> RayEngine:
     return RayEngine(is_borrowed=is_borrowed)
 
 
+def _without_credentials(env: Mapping[str, Any]) -> dict[str, Any]:
+    """Ray uploads a `working_dir` itself, and does not read `.rustrayignore`. Raises RuntimeEnvSetupError."""
+    top = os.path.abspath(env["working_dir"]) if "working_dir" in env else ""
+    if not os.path.isdir(top):
+        return dict(env)
+    excludes = tuple(env.get("excludes", ()))
+    with contextlib.closing(FolderWatch()) as watch:
+        listing = ProjectScanner(watch).scan([Root(top, "", excludes, is_named=True)])
+    for path, (_stamp, note) in listing.items():
+        if note.startswith(UNDECIDED):
+            raise errors.RuntimeEnvSetupError(f"{path} {note}.")
+    own = [line for _folder, text in read_rules(top, IGNORE_FILE) for line in text.splitlines()]
+    return {**env, "excludes": [*excludes, *own, *sorted(KEYS)]}
+
+
 def _init(address: str, options: Mapping[str, Any]) -> None:
     given: dict[str, object] = {
         "runtime_env": dict(options.get("runtime_env") or {}),
@@ -61,6 +80,8 @@ def _init(address: str, options: Mapping[str, Any]) -> None:
         if new.pop("object_spilling_directory", None):
             raise unsupported(RayEngine, "The option object_spilling_directory")
         given |= {**new, "include_dashboard": False}
+    if address != "local":
+        given["runtime_env"] = _without_credentials(options.get("runtime_env") or {})
     log = logging.getLogger("ray")
     level = log.level
     log.setLevel(logging.ERROR)  # Ray would fill the first cell of the notebook with lines about its packages

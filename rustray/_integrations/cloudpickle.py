@@ -5,12 +5,14 @@ The caches of cloudpickle are shared with other libraries, such as Dask and jobl
 
 from __future__ import annotations
 
+import types
 from collections.abc import Callable, Collection, MutableMapping
 from types import CellType, CodeType, FunctionType
 from typing import Any, TypeVar
 
 from cloudpickle import cloudpickle
 
+from rustray._base.system.bytecode import FILE_NAME, PYTHON, make_code
 from rustray._integrations import Reduced, Reducer
 
 T = TypeVar("T")
@@ -55,14 +57,16 @@ def track(identity: str, value: T) -> T:
 
 # -- functions -----------------------------------------------------------------------------------------------
 
-_FILE_NAME = 10
-"""The position of the file name in the arguments of `CodeType`."""
-
 
 def reduce_code(code: CodeType) -> Reduced:
-    """Reduce code with its file name, which tracebacks need. cloudpickle 3.1.3 replaces the name."""
-    make, arguments = cloudpickle._code_reduce(code)
-    return make, (*arguments[:_FILE_NAME], code.co_filename, *arguments[_FILE_NAME + 1 :])
+    """Reduce code with its Python, and with its file name for tracebacks. cloudpickle 3.1.3 replaces the name."""
+    _make, arguments = cloudpickle._code_reduce(code)
+    return make_code, (PYTHON, *arguments[:FILE_NAME], code.co_filename, *arguments[FILE_NAME + 1 :])
+
+
+def reduce_code_type(cls: type) -> Reduced | None:
+    """`bytecode.Unpickler` would take cloudpickle's form of this class for the start of a code object."""
+    return (getattr, (types, "CodeType")) if cls is CodeType else None
 
 
 def reduce_function(pickler: Any, function: FunctionType) -> tuple[Any, ...]:

@@ -12,7 +12,7 @@ from types import FunctionType
 from typing import NamedTuple
 
 from rustray._base.errors.error_packing import error_text, read_summary
-from rustray._base.errors.short_values import date_text, rounded
+from rustray._base.errors.short_values import date_text, rounded, without_url_secrets
 from rustray._base.text.code import ErrorKind, kind_of, short_traceback
 from rustray._maps.records import Point
 from rustray._runtime.client.losses import error_line
@@ -36,6 +36,9 @@ class _Repr(reprlib.Repr):
             return value.__name__
         return re.sub(r" at 0x\w+", "", super().repr_instance(value, level))
 
+    def repr_str(self, text: str, level: int) -> str:
+        return super().repr_str(without_url_secrets(text), level)
+
 
 _short = _Repr()
 _short.maxother = _short.maxstring = MAX_LABEL
@@ -44,7 +47,7 @@ _short.maxother = _short.maxstring = MAX_LABEL
 def label(value: object) -> str:
     """Return an input or a value in one short line. A long string keeps its end, which identifies a path."""
     if isinstance(value, str | os.PathLike):
-        text = " ".join(str(value).splitlines())
+        text = " ".join(without_url_secrets(str(value)).splitlines())
         return text if len(text) <= MAX_LABEL else "…" + text[1 - MAX_LABEL :]
     if isinstance(value, datetime.date):
         return date_text(value.isoformat())

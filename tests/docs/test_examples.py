@@ -2,6 +2,9 @@
 
 A block marked `python` or `ipython` is code. A block marked `text` is the output of the code before it, or its refusal.
 In a notebook, "…" in an output stands for any text, and the comment `# raises NAME` expects an error.
+
+The frozen examples of earlier releases run too. They have no cards or messages, because any release may change these.
+Change a frozen example only together with an upgrade step in the changelog.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ RESTART = "Now restart the kernel"
 TESTED_APART = {"loops", "ssh", "sweep", "migrate", "variables"}  # in tests/ssh, and below
 SCRIPTS = sorted(page for page in (ROOT / "docs/guide").glob("*.md") if page.stem not in TESTED_APART)
 SCRIPTS += [ROOT / "docs/models.md", ROOT / "docs/runtime-env.md", ROOT / "docs/testing.md"]
+FROZEN = sorted(ROOT.glob("tests/data_folders/frozen/examples-*/*.md"))
+SCRIPTS += [page for page in FROZEN if page.stem in ("resources", "services")]
 
 
 def cells_of(page: str) -> list[tuple[str, str]]:
@@ -48,9 +53,13 @@ def run_cells(notebook: Notebook, text: str) -> None:
         assert re.search(pattern, actual), f"{code}\n{actual}"
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
+def title_of(page: Path) -> str:
+    return f"{page.parent.name}/{page.stem}"
+
+
+NOTEBOOKS = [
+    ROOT / f"docs/{name}.md"
+    for name in (
         "tutorial",
         "guide/loops",
         "guide/migrate",
@@ -61,14 +70,18 @@ def run_cells(notebook: Notebook, text: str) -> None:
         "functions",
         "actors",
         "workspaces",
-    ],
-)
-def test_a_page_in_a_notebook(name: str, tmp_path: Path) -> None:
-    if name == "guide/migrate":
+    )
+]
+NOTEBOOKS += [page for page in FROZEN if page not in SCRIPTS]
+
+
+@pytest.mark.parametrize("file", NOTEBOOKS, ids=title_of)
+def test_a_page_in_a_notebook(file: Path, tmp_path: Path) -> None:
+    if file.stem == "migrate":
         pytest.importorskip("submitit")
-    if name in ("actors", "workspaces"):
+    if file.stem in ("actors", "workspaces"):
         pytest.importorskip("torch")
-    page = (ROOT / f"docs/{name}.md").read_text(encoding="utf-8")
+    page = file.read_text(encoding="utf-8")
     registry = folder_until_exit("rr-")  # `%rustray init` must not find the clusters of other tests
     notebook = Notebook(JPY_SESSION_NAME=str(tmp_path / "page.ipynb"), RUSTRAY_RUNTIME_DIR=registry)
     with closing(notebook):
@@ -81,7 +94,7 @@ def test_a_page_in_a_notebook(name: str, tmp_path: Path) -> None:
             notebook.run("%load_ext rustray\n%rustray init\n%rustray shutdown")
 
 
-@pytest.mark.parametrize("page", SCRIPTS, ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", SCRIPTS, ids=title_of)
 def test_a_page_as_a_script(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("OMP_NUM_THREADS", "CUDA_VISIBLE_DEVICES"):
         monkeypatch.delenv(name, raising=False)

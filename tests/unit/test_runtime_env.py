@@ -278,3 +278,29 @@ def test_warning_filters_match_classes_that_are_not_imported() -> None:
             warnings.warn("bad value", Library, stacklevel=1)
         with pytest.raises(UserWarning):
             warnings.warn("any", UserWarning, stacklevel=1)
+
+
+def test_requirements_with_a_byte_order_mark(tmp_path: Path) -> None:
+    (tmp_path / "base.txt").write_text("tiny\r\n", "utf-8-sig")
+    (tmp_path / "all.txt").write_text("-r base.txt\r\nsix\r\n", "utf-8-sig")
+    assert RuntimeEnv(pip=str(tmp_path / "all.txt"))["pip"] == {"packages": ["tiny", "six"]}
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "latin-1"])
+@pytest.mark.parametrize("name", [".gitignore", ".rustrayignore", "requirements.txt"])
+def test_a_list_in_another_encoding_is_named(tmp_path: Path, name: str, encoding: str) -> None:
+    (tmp_path / name).write_text("caf\xe9\r\n", encoding)
+    options = {"pip": str(tmp_path / name)} if name.endswith(".txt") else {"working_dir": str(tmp_path)}
+    with pytest.raises(
+        RuntimeEnvSetupError, match=f"{name} cannot be read, because its encoding is not UTF-8"
+    ):
+        prepare(RuntimeEnv(options), str(tmp_path / "session"))
+
+
+@pytest.mark.parametrize("name", [".gitignore", ".rustrayignore"])
+def test_a_byte_order_mark_does_not_hide_the_first_pattern(tmp_path: Path, name: str) -> None:
+    (tmp_path / "work").mkdir()
+    (tmp_path / "work" / name).write_text("patients.csv\r\n", "utf-8-sig")
+    (tmp_path / "work/patients.csv").touch()
+    prepared = prepare(RuntimeEnv(working_dir=str(tmp_path / "work")), str(tmp_path / "session"))
+    assert os.listdir(prepared["cwd"]) == [name]

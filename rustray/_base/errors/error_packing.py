@@ -39,6 +39,7 @@ from rustray._base.errors.task_error import (
     is_raised_by_rustray,
     plain_error,
 )
+from rustray._base.system import bytecode
 from rustray.stable import stable_name
 
 MAX_STDERR = 2000
@@ -224,7 +225,7 @@ def unpack_error(data: bytes) -> RustRayError:
     """Return the exception of a packed error: an error of RustRay, or a TaskError with the type of its cause."""
     packed: _PackedError = marshal.loads(data)
     if packed["task"] is None:
-        system_error: RustRayError = pickle.loads(packed["exception"])
+        system_error: RustRayError = bytecode.loads(packed["exception"])
         if packed["cause"]:
             system_error.__cause__ = unpack_error(packed["cause"])
         return system_error
@@ -241,10 +242,25 @@ def unpack_task_error(data: bytes) -> TaskError:
 
 def _reduce_task_error(error: TaskError) -> tuple[object, ...]:
     """The default of pickle fails if the cause cannot be pickled or restored."""
-    return unpack_task_error, (pack_task_error(error),)
+    return unpack_task_error, (without_variables(pack_task_error(error)),)
 
 
 TaskError.__reduce__ = _reduce_task_error  # type: ignore[method-assign, assignment]
+
+
+def without_variables(data: bytes) -> bytes:
+    """Return a packed error as it may be stored. The variables in its frames may be keys."""
+    packed: _PackedError = marshal.loads(data)
+    if task := packed["task"]:
+        task["sections"] = [(_bare(lines), message, after) for lines, message, after in task["sections"]]
+        task["callers"] = [(name, pid, _bare(lines)) for name, pid, lines in task["callers"]]
+    if packed["cause"]:
+        packed["cause"] = without_variables(packed["cause"])
+    return marshal.dumps(packed)  # type: ignore[arg-type]  # a TypedDict is a plain dict
+
+
+def _bare(lines: _Lines) -> _Lines:
+    return tuple((*line[:4], ()) for line in lines)
 
 
 def read_summary(data: bytes) -> ErrorSummary:
@@ -294,7 +310,7 @@ def _task_error(task: _FailedTask, packed_cause: bytes) -> TaskError:
     text = task["text"]
     trace = Trace(sections, task["arguments"], task["kept"] and Kept(*task["kept"]))
     try:
-        cause = pickle.loads(packed_cause) if packed_cause else None
+        cause = bytecode.loads(packed_cause) if packed_cause else None
     except Exception as error:
         # The exception could be restored in the worker, so this process lacks something, such as a module.
         note = f"(The exception object cannot be restored here: {type(error).__name__}: {error})"

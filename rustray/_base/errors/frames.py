@@ -125,7 +125,7 @@ def _variables(frame: FailedFrame, source: str) -> tuple[str, ...]:
     values = {name: own.get(name, frame.f_globals.get(name, id)) for name in [*used, *own]}
     values.pop(".0", None)  # the iterator of a comprehension
     shown = [pair for pair in values.items() if not callable(pair[1]) and type(pair[1]) is not ModuleType]
-    return tuple(named(shown[:MAX_VARIABLES]))
+    return tuple(named(shown[:MAX_VARIABLES], hides_texts=False))
 
 
 def user_lines(trace: TracebackType | None, frames: list[FailedFrame]) -> tuple[SourceLine, ...]:

@@ -179,7 +179,7 @@ def _create_dual_class(kind: type[BaseException]) -> type[TaskError]:
             __qualname__=f"TaskError({kind.__name__})",
             __init__=lambda self, *args, **kwargs: None,
             __str__=lambda self: str(self.__dict__["_task_error"]),
-            __reduce__=lambda self: (TaskError.as_instanceof_cause, (self.__dict__["_task_error"],)),
+            __reduce__=lambda self: (_restore_dual, (self.__dict__["_task_error"],)),
             __reduce_ex__=lambda self, protocol: self.__reduce__(),
             __getattr__=_attribute_of_cause,
             as_instanceof_cause=lambda self: self,
@@ -187,6 +187,11 @@ def _create_dual_class(kind: type[BaseException]) -> type[TaskError]:
 
     dual_class: type[TaskError] = types.new_class(f"TaskError({kind.__name__})", (kind, TaskError), {}, fill)
     return dual_class
+
+
+@stable_name("dual_error")
+def _restore_dual(error: TaskError) -> TaskError:
+    return error.as_instanceof_cause()
 
 
 def _attribute_of_cause(dual: TaskError, name: str) -> object:

@@ -102,7 +102,7 @@ def prepare(env: RuntimeEnv, session_dir: str) -> PreparedEnv:
     if not env:
         return {}
     from rustray._base.runtime_env.files import copy_once
-    from rustray._base.runtime_env.listing import CODE
+    from rustray._base.runtime_env.listing import ALL, CODE
 
     folder = os.path.join(session_dir, "runtime_envs")
     origins = dict[str, tuple[str, str, list[str]]]()
@@ -112,7 +112,7 @@ def prepare(env: RuntimeEnv, session_dir: str) -> PreparedEnv:
         excludes = [*(CODE if has_name else ()), *env.get("excludes", ())]
         target = copy_once(path, excludes, folder, keep_name=has_name, extracts=not is_package)
         if is_package or path.endswith((".zip", ".whl")):
-            origins[target] = target, "", ["!*"]
+            origins[target] = target, "", list(ALL)
         else:
             origins[target] = (*os.path.split(path), excludes) if is_module else (path, "", excludes)
         return target
@@ -293,6 +293,8 @@ def _requirements(tool: str, lines: Iterable[str], folder: str) -> Iterator[str]
 
     A path that does not exist here stays as it is, because the nodes may have it.
     """
+    from rustray._base.runtime_env.listing import read_lines
+
     for line in lines:
         line = re.sub(r"(^|\s)#.*", "", line.replace("${RAY_RUNTIME_ENV_CREATE_WORKING_DIR}", folder)).strip()
         option = re.fullmatch(r"(-[rcf]|--requirement|--constraint|--find-links)[ =]*(.+)", line)
@@ -310,8 +312,7 @@ def _requirements(tool: str, lines: Iterable[str], folder: str) -> Iterator[str]
         elif (letter := option[1].lstrip("-")[0]) != "r":
             yield f"-{letter} {path}"
         else:
-            with open(path) as file:
-                yield from _requirements(tool, file, os.path.dirname(path))
+            yield from _requirements(tool, read_lines(path), os.path.dirname(path))
 
 
 _LOCAL_PATH = re.compile(r"(?:-[cf] )?(/[^\[]*)")

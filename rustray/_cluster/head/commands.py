@@ -560,6 +560,14 @@ def kv_put(state: ClusterState, namespace: str, key: bytes, value: bytes, overwr
     return {"added": added}
 
 
+@command()
+def kv_restore(state: ClusterState, pairs: list[tuple[str, bytes, bytes]]) -> KvResult:
+    """Store the values from before the last stop of the cluster, each with its namespace and its key. -> {}."""
+    for namespace, key, value in pairs:
+        state.kv.setdefault(namespace, {})[key] = value
+    return {}
+
+
 @command(upkeep=1 / 4)
 def kv_delete(state: ClusterState, namespace: str, key: bytes) -> KvResult:
     """Delete a value. -> {"deleted": whether the key existed}."""

@@ -12,6 +12,7 @@ import os
 import shutil
 import signal
 import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
 from rustray._base.errors import ClusterStartError, OptionError
@@ -32,6 +33,7 @@ from rustray._cluster.deploy.daemon import Daemon, read_settings
 from rustray._cluster.deploy.processes import HeadSettings
 from rustray._cluster.head import commands
 from rustray._cluster.head.connections import NodeConnections
+from rustray._cluster.head.kept_pairs import KeptPairs, Pair, first_batch
 from rustray._cluster.head.metrics import SEND_EVERY_S, History
 from rustray._cluster.head.records import LeaderResult
 from rustray._cluster.head.state import ClusterState
@@ -66,6 +68,8 @@ class HeadProcess(Daemon[HeadSettings]):
         self._connections: NodeConnections | None = None
         """None while this head is not the leader."""
         self._elections = 0
+        self._kept: KeptPairs | None = None
+        self._unrestored: list[Pair] = []
         self._history = History()
 
     async def begin(self) -> None:
@@ -83,6 +87,9 @@ class HeadProcess(Daemon[HeadSettings]):
         self._heads = list(settings.heads) or [reachable_address(bound)]
         self._address = _own_address(bound, self._heads)
         self._storage = settings.storage or registry.head_storage(self._address)
+        if settings.cluster and self._loses_state:
+            self._kept = KeptPairs(settings.cluster)
+            self._unrestored = self._kept.read()
         others = [raft_address(head) for head in self._heads if head != self._address]
         host, _port = split_address(bound)
         _host, port = split_address(raft_address(self._address))
@@ -122,6 +129,12 @@ class HeadProcess(Daemon[HeadSettings]):
             self._share_history()
         self.report_ready()
 
+    @property
+    def _loses_state(self) -> bool:
+        """Whether the journal is removed when the cluster stops."""
+        is_temporary = len(self._heads) == 1 and not self.settings.storage
+        return is_temporary or os.path.dirname(self._storage) == self.folder
+
     def _check_vote(self, previous: str) -> None:
         """Publish the reason why this head cannot vote, until it can."""
         if self._replica is None or self.stopping:
@@ -140,11 +153,32 @@ class HeadProcess(Daemon[HeadSettings]):
         self._become_leader(self._elections)
 
     def _become_leader(self, election: int) -> None:
-        if self._replica is not None and self._replica.is_leader and election == self._elections:
-            op, payload = commands.become_leader(self._address)
-            self._replica.submit(
-                op, payload, lambda result: self._on_committed(election, cast(LeaderResult, result))
-            )
+        if self._replica is None or not self._replica.is_leader or election != self._elections:
+            return
+        # No program has connected yet, so no newer value is replaced.
+        if self._kept is not None and not cast(ClusterState, self._replica.state).last_job:
+            if self._unrestored:
+                self._restore_pairs(self._replica, election)
+                return
+            self._kept.remove()
+        op, payload = commands.become_leader(self._address)
+        self._replica.submit(
+            op, payload, lambda result: self._on_committed(election, cast(LeaderResult, result))
+        )
+
+    def _restore_pairs(self, replica: Replica, election: int) -> None:
+        """Commit the next pairs of the last stop, and then continue with the election."""
+        batch = first_batch(self._unrestored)
+
+        def on_result(result: Mapping[str, object]) -> None:
+            if "error" in result:
+                log.warning("this head could not restore the key-value pairs: %s", result)
+                self.loop.call_later(RETRY_S, self._become_leader, election)
+            elif election == self._elections:
+                del self._unrestored[: len(batch)]
+                self._become_leader(election)
+
+        replica.submit(*commands.kv_restore(batch), on_result)
 
     def _on_committed(self, election: int, result: LeaderResult) -> None:
         if self._replica is None or not self._replica.is_leader or election != self._elections:
@@ -226,6 +260,13 @@ class HeadProcess(Daemon[HeadSettings]):
             await self._channels.stop()
         if self._replica is not None:
             self._replica.close()
+            if self._kept is not None:
+                state = cast(ClusterState, self._replica.state)
+                try:
+                    self._kept.save(state, self._address, has_followers=len(self._heads) > 1)
+                except OSError as error:
+                    log.critical("the key-value pairs cannot be saved: %s", error)
+                    self.failed = True
             if not self.failed and len(self._heads) == 1 and not self.settings.storage:
                 shutil.rmtree(self._storage, ignore_errors=True)
 

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from io import BytesIO
 from typing import Any
 
+from rustray._base.system import bytecode
 from rustray._base.system.modules import imported
 from rustray._integrations import Reduced, package_of
 from rustray._pickling.serialization.hooks import OnArrival
@@ -63,7 +64,7 @@ def loadable(data: bytes, buffers: Sequence[memoryview]) -> bytes:
     return pickle.dumps(outer, 5, buffer_callback=lambda _buffer: None)
 
 
-class _Unpickler(pickle.Unpickler):
+class _Unpickler(bytecode.Unpickler):
     def persistent_load(self, module: str) -> object:
         return nan_of(module)
 

@@ -64,14 +64,35 @@ def _batch_program(path: str, kernel: str) -> Program | None:
     return None
 
 
+@functools.cache
+def batch_notebooks() -> list[str]:
+    """Return the paths of all notebooks in the command of the batch runner that has started this kernel."""
+    import psutil
+
+    with contextlib.suppress(psutil.Error, OSError):
+        runner = psutil.Process(os.getppid())
+        return [os.path.join(runner.cwd(), name) for name in _notebooks_in(runner.cmdline())]
+    return []
+
+
 def notebook_in(command: Sequence[str]) -> str:
     """Return the notebook that papermill, `jupyter execute` or nbconvert runs. "" if that is not certain."""
+    files = _notebooks_in(command)
+    if len(files) != 1:
+        return ""
+    has_moved = any(word.startswith("--cwd") for word in command)
+    if has_moved and not os.path.isabs(files[0]):
+        return ""
+    return files[0]
+
+
+def _notebooks_in(command: Sequence[str]) -> list[str]:
     program = command[:2]
     if {"-m", "-c"} & set(program):
         program = command[2:3]
     runner = _RUNNER.search(" ".join(map(os.path.basename, program)))
     if runner is None:
-        return ""
+        return []
     files = []
     for position, (previous, word) in enumerate(itertools.pairwise(command), 1):
         is_parameter = command[position - 2] in ("-p", "--parameters", "-r", "--parameters_raw")
@@ -80,9 +101,4 @@ def notebook_in(command: Sequence[str]) -> str:
             files.append(word)
     if runner[1] == "papermill":
         del files[1:]  # the second file is the output
-    if len(files) != 1:
-        return ""
-    has_moved = any(word.startswith("--cwd") for word in command)
-    if has_moved and not os.path.isabs(files[0]):
-        return ""
-    return files[0]
+    return files

@@ -55,6 +55,8 @@ class ProjectState(NamedTuple):
     """The driver's time of this state."""
     unsent: list[UnsentPath]
     absolute_path: AbsolutePath | None = None
+    refusal: str = ""
+    """The error because of which the program sends no files."""
 
 
 class DriverFiles(Protocol):

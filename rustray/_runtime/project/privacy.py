@@ -59,8 +59,10 @@ class Privacy:
         As for `listing.walk`.
     link_area
         The folder into which links may lead although Git does not track their targets, or None.
+    allows_hidden
+        Whether a `runtime_env` names `top`. The user then wants hidden files too.
     allows_credentials
-        Whether a `runtime_env` names `top`. The user then wants files such as `.env` too.
+        Whether such a folder is an archive or an installed package, in which the user has left no keys by accident.
     needs_tracking
         Whether a file stays unless Git tracks it or `.rustrayignore` includes it.
     """
@@ -73,6 +75,7 @@ class Privacy:
         *,
         project: str,
         link_area: str | None,
+        allows_hidden: bool = False,
         allows_credentials: bool = False,
         needs_tracking: bool = False,
     ) -> None:
@@ -83,6 +86,7 @@ class Privacy:
         self._included = included_names(project) + included_names(top)
         self._repositories = repositories
         self._link_area = link_area
+        self._allows_hidden = allows_hidden
         self._allows_credentials = allows_credentials
         self._needs_tracking = needs_tracking
         self._routes = {self._top: _Route(self._real_top, [])}
@@ -108,7 +112,7 @@ class Privacy:
             return None
         if repositories.excludes(target, self._real_project):
             return Objection.EXCLUDED
-        if is_hidden(os.path.basename(target)) and not self._allows_credentials:
+        if is_hidden(os.path.basename(target)) and not self._allows_hidden:
             return Objection.HIDDEN_TARGET
         if self._link_area is not None and is_inside(target, self._link_area):
             return None

@@ -70,6 +70,8 @@ def add_commands(parser: Parser) -> None:
         "With --on, arguments after '--' are options of sbatch or ssh: "
         "rustray scale 4 --on slurm -- --partition=gpu --time=1:00:00",
     )
+    scale.rest = "passed_on"
+    scale.set_defaults(passed_on=[])
     scale.add_argument("nodes", type=int, nargs="?", metavar="NODES", help="the new number of nodes")
     scale.add_argument(
         "--name", metavar="NAME", help="the cluster's name (default: RUSTRAY_ADDRESS, or the newest cluster)"

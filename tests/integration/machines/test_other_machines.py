@@ -25,7 +25,7 @@ from rustray._base.wire.messages.queries import ListActorNames
 from rustray._cluster.deploy import registry
 from rustray._maps import progress
 from rustray._runtime.client.session import current
-from rustray._runtime.project import folders
+from rustray._runtime.project import files, folders
 from rustray.errors import RuntimeEnvSetupError
 from rustray.testing import Cluster, Host
 from rustray.util import state
@@ -673,3 +673,51 @@ def test_an_absolute_path_into_the_project_gets_one_note(
     assert capsys.readouterr().err.count("Use the relative path 'data/x.csv'") == 1
     with pytest.raises(FileNotFoundError, match="Use relative paths"):
         run(f"__import__('numpy').loadtxt('{project}/data/x.csv')")
+
+
+def read_elsewhere(name: str, **env: object) -> str | None:
+    @rustray.remote(resources={"a": 1}, runtime_env=env or None)
+    def read() -> str | None:
+        return Path(name).read_text() if os.path.exists(name) else None
+
+    return rustray.get(read.remote(), timeout=WAIT_S)
+
+
+@pytest.mark.parametrize(("line", "content"), [(".env", None), ("!.env", "KEY=1")])
+def test_a_credential_in_a_working_dir_needs_a_decision(
+    cluster: Cluster, project: Path, line: str, content: str | None
+) -> None:
+    (project / "data/.env").write_text("KEY=1")
+    (project / "data/.settings").write_text("hidden")
+    (project / "data/secrets.py").touch()
+    rustray.init(cluster.address)
+    with pytest.raises(
+        RuntimeEnvSetupError, match=r"data/.rustrayignore: '.env' keeps it .* '!.env' sends it"
+    ):
+        read_elsewhere("x.csv", working_dir="data")
+    assert read_elsewhere("data/x.csv") == "1"
+    assert not any(file.read_bytes() == b"KEY=1" for file in files_of_nodes(project))
+    (project / "data/.rustrayignore").write_text(line)
+    assert read_elsewhere(".env", working_dir="data") == content
+    assert read_elsewhere(".settings", working_dir="data") == "hidden"
+
+
+def files_of_nodes(project: Path) -> list[Path]:
+    """Return the files that the nodes have stored for this project."""
+    disks = [Path(f"/proc/{node.pid}/root{project.parent}/.disk") for node in registry.processes()]
+    name = files.project_name(str(project))
+    stored = [file for disk in disks for file in disk.glob(f"projects/{name}*/**/*") if file.is_file()]
+    assert stored
+    return stored
+
+
+def test_an_ignore_file_in_another_encoding_stops_the_sending(cluster: Cluster, project: Path) -> None:
+    (project / ".gitignore").write_text("patients.csv\r\n", "utf-16")
+    (project / "patients.csv").write_text("private")
+    rustray.init(cluster.address)
+    for _attempt in range(2):
+        with pytest.raises(RuntimeEnvSetupError, match=r"\.gitignore .* encoding is not UTF-8"):
+            read_elsewhere("data/x.csv")
+    (project / ".gitignore").write_text("patients.csv\r\n", "utf-8-sig")
+    assert read_elsewhere("data/x.csv") == "1"
+    assert not any(file.read_bytes() == b"private" for file in files_of_nodes(project))

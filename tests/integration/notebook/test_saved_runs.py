@@ -212,3 +212,30 @@ def test_get_finds_saved_maps_and_says_what_is_missing(notebook: Notebook) -> No
     shown = notebook.run("%rustray get shares plain\nshares[1:], rustray_cells['plain'][0]")
     assert shown.value == "([6, 3], 6)"
     assert "It has 2 values, and lacks the others: 1 failed." in shown.text["stdout"]
+
+
+@pytest.mark.parametrize(("last_line", "status"), [("open('done', 'w').close()", 0), ("1 / 0", 1)])
+def test_a_batch_notebook_waits_for_its_background_cell(tmp_path: Path, last_line: str, status: int) -> None:
+    sources = [
+        "%load_ext rustray\n%rustray init --new --num-cpus 2\nimport time",
+        "%%remote -b --name endless\ntime.sleep(1000)",
+        "1",  # the same as the last cell, which must not wait yet
+        "%rustray cancel endless",
+        f"%%remote -b\ntime.sleep(6)\n{last_line}",
+        "1",
+        "",
+    ]
+    nbformat.write(new_notebook(cells=list(map(new_code_cell, sources))), tmp_path / "a.ipynb")
+    command = [Path(sys.executable).with_name("jupyter-execute"), "a.ipynb"]
+    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    assert ran.returncode == status, ran.stderr
+    assert (tmp_path / "done").exists() == (status == 0)
+    assert ("ZeroDivisionError" in ran.stderr) == (status == 1)
+
+
+def test_a_stopped_background_cell_saves_its_variables(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run("%%remote -b --name stopped\nlosses = [2.0]\ngate.wait()")
+    gate.wait_for_waiters(1)
+    notebook.run("%rustray cancel stopped\n%rustray get stopped\nlosses = None")
+    assert rustray.runs("stopped")[0].variables == {"losses": [2.0]}

@@ -87,6 +87,7 @@ def test_no_other_file_patches_python(sources: dict[str, str]) -> None:
     patch = re.compile(rf"addaudithook|meta_path\.(insert|append)|setattr\({modules},|  {modules}\.\w+ = ")
     assert {file for file, source in sources.items() if patch.search(source)} == {
         "_base/patches.py",
+        "stable.py",  # its hook stays as long as the process
         "_cluster/node/warm_zygote.py",  # only during an import
         "_pickling/serialization/local/importer.py",  # only during an import
         "_pools/running.py",  # only during the calls of a pool

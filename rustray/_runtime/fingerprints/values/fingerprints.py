@@ -43,8 +43,8 @@ from rustray._runtime.fingerprints.values.values import FEW_STRINGS, ValueHasher
 KEY_BYTES = 20
 MAX_NAME = 1000
 """A string input up to this length is its own `Key.name`. A small array is hashed directly, up to this many numbers."""
-RECORD_FORMAT = 6
-"""Increase it between releases if cached pickles no longer load, for example after a class has moved."""
+RECORD_FORMAT = 7
+"""Raise it only if a release changes what a value would be. Each user's cache then starts anew."""
 _WITHOUT_EFFECT = frozenset({"logging", "sys", "warnings"})
 """Imports change these settings, and values do not depend on them."""
 _WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.Chem", "xarray"})
@@ -292,7 +292,7 @@ def _is_on_dask() -> bool:
 
 def _add_process_context(hasher: PartHasher, options: TaskOptions) -> None:
     hasher.add_plain("the version of Python", (sys.version, os.uname().machine), is_code=True)
-    hasher.add_plain(VERSION_PART, (sys.modules["rustray"].__version__, RECORD_FORMAT), is_code=True)
+    hasher.add_plain(VERSION_PART, RECORD_FORMAT, is_code=True)
     hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type), is_code=True)
     hasher.add_plain("the working directory", os.getcwd())
     session = current_or_none()

@@ -8,6 +8,7 @@ import os
 import pickle
 import sqlite3
 import sys
+import uuid
 from collections.abc import Callable
 from pathlib import Path
 
@@ -55,7 +56,7 @@ class Settings:
         (Settings(0.1, "abc"), "Settings(rate=0.1, api_key=<hidden>)"),
         (Path("a.csv"), "PosixPath('a.csv')"),
         ([10**5000], "[<int of 16,610 bits>]"),
-        ("a" * 1000 + ".csv", f"'{'a' * 39}…{'a' * 34}.csv'"),
+        ("a" * 900 + ".csv", f"'{'a' * 39}…{'a' * 34}.csv'"),
     ],
     ids=range(10),
 )
@@ -63,8 +64,38 @@ def test_values_are_described_without_their_repr(value: object, text: str) -> No
     assert short(value) == text
 
 
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        ("sk-0123456789", "<str>"),
+        (b"sk-0123456789", "<bytes>"),
+        (np.str_("sk-0123456789"), "<str>"),
+        (uuid.uuid4(), "<UUID>"),
+        ("correct.horse", "<str>"),
+        ("wJalr/K7MDENG/bPxRfi", "<str>"),
+        ("host=db password=x sslcert=data/a.csv", "<str>"),
+        ("tool --token abc out.csv", "<str>"),
+        ({"x-api-key": "abc", "sk-0123456789": 1, "lr": 0.1}, "{'x-api-key': <str>, <str>: 1, 'lr': 0.1}"),
+        (("ann", "abc"), "(<str>, <str>)"),
+        ("missing/f17.csv", "'missing/f17.csv'"),
+        ("/dev/null", "'/dev/null'"),
+        (Path("a b"), "PosixPath('a b')"),
+        ("https://ann:a@b/c@host:80/v1?key=abc#d", "'https://host:80/v1'"),
+        ("jdbc:sqlserver://db;password=abc", "'jdbc:sqlserver://db'"),
+        ("s3://bucket/a.csv", "'s3://bucket/a.csv'"),
+    ],
+    ids=range(16),
+)
+def test_an_error_shows_only_texts_that_are_locations(value: object, text: str) -> None:
+    assert short(value, hides_texts=True) == text
+
+
+def test_a_long_text_does_not_end_with_the_query_of_a_url() -> None:
+    assert "abc" not in short(f"https://host/v1?q={'x' * 2000}&key=abc")
+
+
 def test_arguments_have_their_names() -> None:
-    assert arguments_text(lambda a, *rest, b: 0, (1, "x"), {"b": None}) == "a=1, 'x', b=None"
+    assert arguments_text(lambda a, *rest, b: 0, (1, "x"), {"b": None}) == "a=1, <str>, b=None"
     assert arguments_text(max, range(100), {}).endswith("8, 9, …")
 
 
@@ -83,7 +114,11 @@ def test_frames_and_variables_survive_a_message_that_looks_like_a_traceback() ->
         "{}[size]",
         "KeyError: 3",
     ) and "direct cause" in cause.after
-    assert main.frames[-1].variables == ("model=<Hostile>", "size=3")
+    assert main.frames[-1].variables == ()  # a pickle may be stored
+    assert plain_error(unpack_error(data))._trace.sections[1].frames[-1].variables == (
+        "model=<Hostile>",
+        "size=3",
+    )
 
 
 def test_a_traceback_shows_the_lines_that_ran(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,7 +25,7 @@ class Model:
     ("call", "text"),
     [
         (Call(1), ""),
-        (Call(1, args=Plain((3, "a"))), "3, 'a'"),
+        (Call(1, args=Plain((3, "a"))), "3, <str>"),
         (
             Call(
                 1, args=Plain((None, None)), deps=(Dependency(0, Stored(b"")), Dependency(1, pickle.dumps(5)))

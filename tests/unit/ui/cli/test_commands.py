@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import sys
 
@@ -80,3 +81,40 @@ def test_a_wrong_command_line_prints_one_line(
 def test_help_without_a_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([]) == 2
     assert "Start a cluster" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("line", "option", "value"),
+    [
+        ("runs --clear -- a", "name", "a"),
+        ("runs --clear -- -a", "name", "-a"),
+        ("cancel -- a", "name", "a"),
+        ("stop -- two", "name", "two"),
+        ("cache clear -- a b", "names", ["a", "b"]),
+        ("scale 2 --on slurm -- --time 5", "passed_on", ["--time", "5"]),
+        ("scale 2", "passed_on", []),
+    ],
+)
+def test_the_words_after_two_dashes(line: str, option: str, value: object) -> None:
+    assert getattr(shell_parser().parse_words(line.split()), option) == value
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "runs '' --clear",
+        "runs --clear ''",
+        "runs --clear -- ''",
+        "cache clear ''",
+        "stop ''",
+        "stop --address=",
+        "stop --name ''",
+    ],
+)
+def test_an_empty_name_is_an_error(line: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(shlex.split(line)) == 2
+    assert "a name is empty" in capsys.readouterr().err
+
+
+def test_another_option_may_be_empty() -> None:
+    assert shell_parser().parse_words(["start", "--head", "--tls-dir", ""]).tls_dir == ""
