@@ -251,12 +251,12 @@ class FunctionRow(TypedDict):
 
 
 class GpuRow(TypedDict):
-    """The utilisation is in percent."""
+    """The utilisation is in percent. A value that NVML cannot give is None."""
 
     index: Count
-    utilisation: Number
-    memory: Count
-    memory_total: Count
+    utilisation: Number | None
+    memory: Count | None
+    memory_total: Count | None
 
 
 class Sample(TypedDict):

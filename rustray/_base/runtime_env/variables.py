@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 OF_MACHINE = re.compile(
     r"(LIBRARY_|MAN|MODULE|PYTHON)?PATH|HOME|USER|LOGNAME|SHELL|HOSTNAME|(OLD)?PWD|TMPDIR|DISPLAY|VIRTUAL_ENV"
-    r"|PYTHONHOME|CUDA_(HOME|VISIBLE_DEVICES)|(?i:(https?|all|no)_proxy)"
+    r"|PYTHONHOME|CUDA_HOME|(?i:(https?|all|no)_proxy)"
     r"|(LD_|DYLD_|XDG_|SSH_|CONDA_|SLURM|RUSTRAY_)\w*"
 )
 """Variables that describe a machine. Only `env_vars` of a runtime environment replaces the values of a node."""

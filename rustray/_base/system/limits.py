@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 
-from rustray._base.system import batch_jobs
+from rustray._base.system import batch_jobs, openmp
 from rustray._base.system.files import read_system_file
 
 ROOT = Path("/")
@@ -23,7 +23,7 @@ def usable_cpus(root: Path = ROOT) -> int:
     This is the smallest of three limits: the process's CPU affinity, the CPU quotas of its cgroups (Docker,
     Kubernetes), and the CPUs that a batch system has allocated on this machine.
     """
-    counts = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
+    counts = [len(openmp.allowed_cpus()) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
     for folder in _limited_groups("cpu", root):
         quota = _quota(folder)
         if quota is not None:
@@ -41,8 +41,8 @@ def memory(root: Path = ROOT, own: Callable[[], int] = int) -> tuple[int, int]:
     """
     total, used = _machine_memory(root)
     for folder in _limited_groups("memory", root):
-        limit = _read_number(folder, "memory.max") or _read_number(folder, "memory.limit_in_bytes")
-        if limit is not None and limit < total:
+        limit = min(_read_number(folder, name) or total for name in _LIMIT_FILES["memory"])
+        if limit < total:
             current = _read_number(folder, "memory.current") or _read_number(folder, "memory.usage_in_bytes")
             total = limit
             used = max(0, (current or 0) - _cached(folder))
@@ -84,7 +84,7 @@ def _machine_memory(root: Path) -> tuple[int, int]:
 
 _LIMIT_FILES = {
     "cpu": ("cpu.max", "cpu.cfs_quota_us"),
-    "memory": ("memory.max", "memory.limit_in_bytes"),
+    "memory": ("memory.max", "memory.high", "memory.limit_in_bytes"),  # Linux throttles a cgroup above "high"
 }
 
 
@@ -132,13 +132,14 @@ def _quota(folder: Path) -> float | None:
 
 
 def _cached(folder: Path) -> int:
-    """Return how much memory of a cgroup holds files that the kernel can drop."""
+    """Return how much memory of a cgroup holds files and directory entries that the kernel can drop."""
     try:
         fields = dict(line.split() for line in _read(folder, "memory.stat").splitlines())
     except (OSError, ValueError):
         return 0
     return sum(
-        int(fields.get(f"total_{name}", fields.get(name, 0))) for name in ("inactive_file", "active_file")
+        int(fields.get(f"total_{name}", fields.get(name, 0)))
+        for name in ("inactive_file", "active_file", "slab_reclaimable")
     )
 
 

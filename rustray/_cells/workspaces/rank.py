@@ -18,6 +18,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from rustray import kv
+from rustray._base.system.gpus import CUDA_VARIABLE, device_variable
 from rustray._cells.curves.watch import watching_curves
 from rustray._integrations.settings.cell_settings import keeping_changes
 from rustray._integrations.settings.task_settings import task_settings
@@ -44,6 +45,7 @@ class RankMachine(NamedTuple):
     address: str
     port: int
     gpus: list[int | str]
+    gpu_variable: str = CUDA_VARIABLE
 
 
 class RankNames(NamedTuple):
@@ -105,7 +107,9 @@ class WorkspaceRank:
         # The variables of an earlier process. They still hide the notebook's, which would silently take their place.
         self._lost = self._recorded.copy()
         node = get_runtime_context().get_node_id()
-        self._machine = RankMachine(node, socket.gethostname(), get_node_ip_address(), 0, get_gpu_ids())
+        self._machine = RankMachine(
+            node, socket.gethostname(), get_node_ip_address(), 0, get_gpu_ids(), device_variable(os.environ)
+        )
 
     def join(self, variables: dict[str, str], is_on_one_machine: bool) -> None:
         os.environ.update(variables)

@@ -388,7 +388,7 @@ def rank_variables(machines: Sequence[RankMachine], rank: int) -> dict[str, str]
     }
     # The first GPU of each rank comes first, so that LOCAL_RANK is its index. CUDA refuses a repeated GPU.
     if gpus := dict.fromkeys(chain(*zip(*(machines[at].gpus for at in local), strict=True))):
-        variables["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, gpus))
+        variables[machines[rank].gpu_variable] = ",".join(map(str, gpus))
     return {name: str(value) for name, value in variables.items()}
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from rustray._base.errors import RustRayError
+from rustray._base.errors import OptionError, RustRayError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_internal_code, owner_of
@@ -90,22 +90,27 @@ class HostedActors:
         job = message.job
         spec = message.spec
         if job not in self._jobs.by_number:
-            text = "was not started because its job has ended"
-            self._head(
-                node_head.ActorExited(
-                    node_head.ActorProcess(actor, NO_CLIENT, spec["incarnation"]), ExitKind.JOB_ENDED, text
-                )
-            )
-            self._head(node_head.LeaseReturned(lease))
+            self._refuse_start(message, ExitKind.JOB_ENDED, "its job has ended")
             return
         if spec["detached"]:
             self._jobs.keep_for(actor, job)
-        worker = self._leases.open(lease, NO_CLIENT, actor, job, spec)
+        try:
+            worker = self._leases.open(lease, NO_CLIENT, actor, job, spec)
+        except OptionError as error:
+            self._refuse_start(message, ExitKind.SETUP, str(error))
+            return
+        if worker is None:
+            return
         worker.actor = actor
         worker.incarnation = spec["incarnation"]
         worker.is_internal = is_internal_code(spec["name"])
         self.hosted[actor] = worker
         self._clients.send(worker.client, client_node.HostActor(actor, spec))
+
+    def _refuse_start(self, message: node_head.StartActor, kind: ExitKind, reason: str) -> None:
+        process = node_head.ActorProcess(message.actor, NO_CLIENT, message.spec["incarnation"])
+        self._head(node_head.ActorExited(process, kind, f"was not started because {reason}"))
+        self._head(node_head.LeaseReturned(message.lease))
 
     def on_constructed(self, message: client_node.ActorConstructed, client: ClientNumber) -> None:
         worker = self._worker_of(client, message.actor)

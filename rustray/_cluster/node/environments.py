@@ -14,7 +14,9 @@ import logging
 import os
 import sys
 
+from rustray._base.system.batch_jobs import TIMES_VARIABLE
 from rustray._base.system.files import write_private
+from rustray._base.system.gpus import DEVICE_VARIABLES, SSH_SERVER_VARIABLE
 from rustray._base.system.processes import file_system_view
 from rustray._base.wire.messages.specs import Environment
 from rustray._base.wire.security import TOKEN_VARIABLE
@@ -37,6 +39,16 @@ def remove_variables(environment: Environment) -> None:
 
 def local_environment(environment: Environment, variables: dict[str, str] | None = None) -> Environment:
     """Return the environment of a job for this node. Only the node of the driver knows its `variables`."""
+    local = _on_this_machine(environment, variables)
+    is_submitted = TIMES_VARIABLE in os.environ
+    if is_submitted or ("is_elsewhere" in local and SSH_SERVER_VARIABLE not in os.environ):
+        # The workers then inherit the node's own values.
+        env = {name: value for name, value in local["env"].items() if name not in DEVICE_VARIABLES}
+        return {**local, "env": env, "has_own_gpus": True}
+    return local
+
+
+def _on_this_machine(environment: Environment, variables: dict[str, str] | None) -> Environment:
     if environment.get("view", file_system_view()) != file_system_view():
         own = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
         env = own | environment["env"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 import time
@@ -236,10 +237,15 @@ GPU_S = 2.0
 
 
 def _measure_gpu(library: Any, index: int) -> GpuRow:
-    handle = library.nvmlDeviceGetHandleByIndex(index)
-    memory = library.nvmlDeviceGetMemoryInfo(handle)
-    utilisation = float(library.nvmlDeviceGetUtilizationRates(handle).gpu)
-    return {"index": index, "utilisation": utilisation, "memory": memory.used, "memory_total": memory.total}
+    """NVML refuses single values, such as the utilisation in MIG mode, or the memory of a GB10."""
+    row: GpuRow = {"index": index, "utilisation": None, "memory": None, "memory_total": None}
+    handle = library.nvmlDeviceGetHandleByIndex
+    with contextlib.suppress(library.NVMLError):
+        row["utilisation"] = float(library.nvmlDeviceGetUtilizationRates(handle(index)).gpu)
+    with contextlib.suppress(library.NVMLError):
+        memory = library.nvmlDeviceGetMemoryInfo(handle(index))
+        row["memory"], row["memory_total"] = memory.used, memory.total
+    return row
 
 
 class GpuUsage:
@@ -270,4 +276,3 @@ class GpuUsage:
                     self._stopped.wait(GPU_S)
             except library.NVMLError as error:
                 log.warning("GPUs are not measured: %s", error)
-                self.rows = []

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env import PreparedEnv, forget_shown_warnings
+from rustray._base.system.gpus import DEVICE_VARIABLES
 from rustray._integrations.asyncio import forget_closed_loop
 from rustray._integrations.random_seeds import RandomSeeds
 from rustray._integrations.settings.task_settings import task_settings
@@ -44,13 +45,13 @@ class ProcessState:
     `start` has the working directory and the variables of the job. `env` is the worker's runtime environment.
     """
 
-    def __init__(self, start: ProcessContext, env: PreparedEnv, has_gpus: bool = False) -> None:
+    def __init__(self, start: ProcessContext, env: PreparedEnv, has_own_gpus: bool = False) -> None:
         self._start = start
         self._folder = start.folder
         self._variables = start.variables
         self._searches_folder = False
         self._has_working_dir = bool(env.get("cwd"))
-        self._fixed = {*env.get("env_vars", ()), *(["CUDA_VISIBLE_DEVICES"] if has_gpus else ())}
+        self._fixed = {*env.get("env_vars", ()), *(DEVICE_VARIABLES if has_own_gpus else ())}
         """The variables that the options of the task have set. They take precedence over the program's variables."""
         self._handlers = {number: signal.getsignal(number) for number in signal.valid_signals()}
         self._revision = process_context.revision
@@ -80,6 +81,7 @@ class ProcessState:
         Raises RuntimeEnvSetupError if this process cannot use the directory or the settings of libraries.
         """
         forget_shown_warnings()  # the last lease may have had other filters
+        self._start.pass_on(process_context.changed_devices(changes))
         wanted = self._start.variables | {
             name: text for name, text in changes.variables if name not in self._fixed
         }

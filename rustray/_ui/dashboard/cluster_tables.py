@@ -112,13 +112,16 @@ def gpus_table(answers: Answers, now: float) -> PanelTable:
     rows = []
     for node, gpu in gpus[:GPUS_SHOWN]:
         name = f"{node} GPU {gpu['index']}"
-        share = gpu["memory"] / max(1, gpu["memory_total"])
-        memory = f"{byte_size(gpu['memory'])} of {byte_size(gpu['memory_total'])}"
-        rows.append((gpu["utilisation"] / 100, BLUE, name, f"{gpu['utilisation']:.0f} % busy", ""))
-        rows.append((share, ORANGE if share > FULL else GREEN, f"{name} memory", memory, ""))
+        if (busy := gpu["utilisation"]) is not None:
+            rows.append((busy / 100, BLUE, name, f"{busy:.0f} % busy", ""))
+        if (used := gpu["memory"]) is not None and (total := gpu["memory_total"]):
+            memory = f"{byte_size(used)} of {byte_size(total)}"
+            rows.append(
+                (used / total, ORANGE if used / total > FULL else GREEN, f"{name} memory", memory, "")
+            )
     return {
         **ranked_bars("", rows, 1.0),
-        "values": values(count_value("gpus", "GPUs", len(gpus), shown_of(len(rows) // 2, len(gpus)))),
+        "values": values(count_value("gpus", "GPUs", len(gpus), shown_of(len(gpus[:GPUS_SHOWN]), len(gpus)))),
         "note": note("" if gpus else "No node has measured a GPU"),
         "set": plot_rows("bars", len(rows), title_px=4),
     }

@@ -148,11 +148,10 @@ def _memory_cell(sample: NodeSample) -> tuple[str, str]:
 
 def _gpu_cell(sample: NodeSample) -> tuple[str, str]:
     gpus = sample["gpus"]
-    if not gpus:
-        return UNKNOWN, ""
-    busy = sum(gpu["utilisation"] for gpu in gpus) / len(gpus)
-    memory = bytes_of(sum(gpu["memory"] for gpu in gpus), sum(gpu["memory_total"] for gpu in gpus))
-    return f"{busy:.0f} % of {len(gpus)}", memory
+    busy = [gpu["utilisation"] for gpu in gpus if gpu["utilisation"] is not None]
+    total = sum(gpu["memory_total"] or 0 for gpu in gpus)
+    memory = bytes_of(sum(gpu["memory"] or 0 for gpu in gpus), total) if total else ""
+    return f"{sum(busy) / len(busy):.0f} % of {len(busy)}" if busy else UNKNOWN, memory
 
 
 def _disk_cell(sample: NodeSample) -> tuple[str, str]:

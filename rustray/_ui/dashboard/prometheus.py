@@ -112,8 +112,8 @@ class ExportedMetric:
     labels: Mapping[str, str]
 
 
-def _percent(key: str) -> Callable[[Row], float]:
-    return lambda row: cast(float, row[key]) / 100
+def _percent(key: str) -> Callable[[Row], float | None]:
+    return lambda row: None if row[key] is None else cast(float, row[key]) / 100
 
 
 def _is(state: str) -> Callable[[Row], float]:

@@ -79,6 +79,7 @@ def main() -> None:
             prepare(request, script)
         if request["action"] == "install":
             return send(result={})
+        os.environ["RUSTRAY_SSH_SERVER"] = "1"  # the GPUs that a program chooses apply to this machine
         os.execv(script, [script, "-P", "-m", request["module"], json.dumps(request)])
     except (SetupError, OSError) as error:
         send(error=re.sub(r"://[^/\s]*@", "://", str(error)))  # the URL of an index can contain a password

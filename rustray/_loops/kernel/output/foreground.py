@@ -62,7 +62,7 @@ class _CellWriter:
             kind, text = self._unwritten[0]
             # ipykernel joins such text with the prints of ordered lines. Otherwise each line would be a message.
             uses_stream = kind in STREAMS and threading.current_thread() is self._cell_thread
-            is_joined = uses_stream and kind == self._last_kind
+            is_joined = uses_stream and self._last_kind in STREAMS
             size = (
                 len(json.dumps(text, ensure_ascii=False).encode(errors="replace")) if kind in STREAMS else 0
             )
@@ -71,7 +71,8 @@ class _CellWriter:
             ):
                 time.sleep(pause_s)
             if self._last_kind in STREAMS and not is_joined:
-                getattr(sys, self._last_kind).flush()
+                sys.stdout.flush()
+                sys.stderr.flush()
             self._unwritten.popleft()
             self._last_kind = kind
             if uses_stream:

@@ -18,10 +18,13 @@ class Driver:
     """Two GPUs. Each function fills its last argument, and returns a status."""
 
     model = ""
+    refused = "nothing"
     status = pynvml.NVML_SUCCESS
 
     def __getattr__(self, function: str) -> Any:
         def call(*arguments: Any) -> int:
+            if self.refused in function:
+                return int(pynvml.NVML_ERROR_NOT_SUPPORTED)
             if "GetCount" in function:
                 arguments[-1]._obj.value = 2
             elif "GetName" in function:
@@ -65,7 +68,27 @@ def test_a_library_without_a_driver_means_no_gpus(driver: Driver) -> None:
     assert (count_gpus(), gpu_type()) == (0, "")
 
 
-def test_gpus_are_measured_until_one_fails(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("variables", "count"),
+    [
+        ({"CUDA_VISIBLE_DEVICES": "0,-1,2"}, 1),
+        ({"CUDA_VISIBLE_DEVICES": "GPU-8932f937, MIG-1f2e"}, 2),
+        ({"CUDA_VISIBLE_DEVICES": ""}, 2),
+        ({"SLURM_JOB_ID": "7"}, 0),
+        ({"SLURM_JOB_ID": "7", "CUDA_VISIBLE_DEVICES": "NoDevFiles"}, 0),
+        ({"SLURM_JOB_ID": "7", "ROCR_VISIBLE_DEVICES": "1,2,3"}, 3),
+    ],
+)
+def test_the_variables_of_a_program_or_job(
+    driver: Driver, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str], count: int
+) -> None:
+    monkeypatch.setattr("rustray._base.system.gpus.variables_at_start", dict)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    assert count_gpus() == count
+
+
+def test_a_refused_value_hides_only_itself(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(monitor, "GPU_S", 0.01)
     others = set(threading.enumerate())
     usage = monitor.GpuUsage()
@@ -77,6 +100,13 @@ def test_gpus_are_measured_until_one_fails(driver: Driver, monkeypatch: pytest.M
         "memory": 1,
         "memory_total": 80 << 30,
     }
-    driver.status = pynvml.NVML_ERROR_GPU_IS_LOST
+    driver.refused = "GetUtilizationRates"
+    eventually(
+        lambda: usage.rows[1] == {"index": 1, "utilisation": None, "memory": 1, "memory_total": 80 << 30}
+    )
+    driver.refused = "GetMemoryInfo"
+    eventually(
+        lambda: usage.rows[1] == {"index": 1, "utilisation": 50.0, "memory": None, "memory_total": None}
+    )
+    usage.stop()
     thread.join()
-    assert usage.rows == []

@@ -68,6 +68,20 @@ def test_the_smallest_limit_on_the_way_up_applies(tmp_path: Path) -> None:
     assert limits.memory(root) == (GIB, 8 * GIB)
 
 
+def test_a_throttled_session_that_has_walked_many_files(tmp_path: Path) -> None:
+    root = write(
+        tmp_path,
+        {
+            "proc/self/cgroup": "0::/\n",
+            "sys/fs/cgroup/memory.max": f"{8 * GIB}\n",
+            "sys/fs/cgroup/memory.high": f"{4 * GIB}\n",
+            "sys/fs/cgroup/memory.current": f"{4 * GIB}\n",
+            "sys/fs/cgroup/memory.stat": f"active_file {GIB}\nslab_reclaimable {2 * GIB}\nslab {3 * GIB}\n",
+        },
+    )
+    assert limits.memory(root) == (GIB, 4 * GIB)
+
+
 def test_a_container_with_control_groups_version_1(tmp_path: Path) -> None:
     # Inside a container the file shows the path on the host, but the folders begin at the container's own group.
     root = write(
