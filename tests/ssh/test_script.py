@@ -91,3 +91,20 @@ def test_a_server_without_a_package_index_names_the_way_out(hosts: Hosts) -> Non
     finally:
         configuration.unlink()  # other tests install packages on this server
     assert "uv cannot be downloaded from http://index:9/simple/uv/" in printed and "--python PATH" in printed
+
+
+def test_only_the_gpus_that_the_script_has_chosen_apply_to_the_server(hosts: Hosts) -> None:
+    source = """
+import os, rustray, sys
+sees = rustray.remote(lambda: os.environ.get("CUDA_VISIBLE_DEVICES"))
+if sys.argv[1:]:
+    os.environ["CUDA_VISIBLE_DEVICES"] = sys.argv[1]
+rustray.init("ssh://srv1")
+first = rustray.get(sees.remote())
+os.environ["CUDA_VISIBLE_DEVICES"] = "2"
+print("sees", first, rustray.get(sees.remote()))
+"""
+    hosts.write(hosts.home("laptop") / "scripts/gpus.py", source)
+    command = f"cd scripts && CUDA_VISIBLE_DEVICES=0 {PYTHON} gpus.py"
+    assert "sees None 2" in hosts("run", "laptop", command)
+    assert "sees 3 2" in hosts("run", "laptop", f"{command} 3")

@@ -143,6 +143,15 @@ def test_clear_output_leaves_the_last_iteration(notebook: Notebook) -> None:
     assert shown.page.endswith("49\n")
 
 
+def test_lines_on_both_streams_are_joined(notebook: Notebook) -> None:
+    shown = run_loop(
+        notebook, "import sys\nfor i in range(1000):\n    print(i)\n    print(i, file=sys.stderr)"
+    )
+    lines = "".join(f"{i}\n" for i in range(1000))
+    assert shown.text == {"stdout": lines, "stderr": lines}
+    assert shown.order.count("stream") < 1000
+
+
 def test_a_warning_appears_once(notebook: Notebook) -> None:
     shown = run_loop(notebook, "for i in range(8):\n    warnings.warn('careful')\n    time.sleep(0.05)")
     assert shown.text["stderr"].count("UserWarning: careful") == 1
