@@ -11,7 +11,7 @@
 #
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
 # from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without
-# it, the browser tests are skipped. `test all` also installs Slurm, an SSH server and nftables.
+# it, the browser tests are skipped. `test more` installs ShellCheck. `test all` also installs Slurm, an SSH server and nftables.
 # Only root can run their tests. `test all` fails if a package is missing. It needs Python 3.11 to 3.14, because some of
 # the libraries have no wheels for 3.15.
 set -euo pipefail
@@ -122,6 +122,8 @@ add_chromium() {
     add_packages chromium
 }
 
+add_shellcheck() { command -v shellcheck >/dev/null || add_packages shellcheck; }
+
 # Installs the servers for tests/launchers and tests/ssh.
 add_servers() {
     if ! command -v slurmctld >/dev/null; then add_packages slurmctld slurmd slurm-client; fi
@@ -205,12 +207,21 @@ check_javascript() {
     "$folder/node_modules/.bin/tsc" --project jsconfig.json
 }
 
+check_scripts() {
+    if ! command -v shellcheck >/dev/null; then
+        say "The shell scripts are not checked, because ShellCheck is not installed"
+        return 0
+    fi
+    shellcheck install.sh .ci/run
+}
+
 check_source() {
     local layers failed=0
     "$venv/bin/ruff" check --quiet . || failed=1
     "$venv/bin/ruff" format --check --quiet . || failed=1
     layers=$("$venv/bin/lint-imports" --no-cache --no-logo) || { say "$layers"; failed=1; }
     "$venv/bin/mypy" --no-error-summary || failed=1
+    check_scripts || failed=1
     check_javascript || failed=1
     check_site || failed=1
     return "$failed"
@@ -226,16 +237,18 @@ run_tests() {
     return "$failed"
 }
 
-all_parts=(source notebook maps cluster libraries soak slurm engines ssh)
+all_parts=(source notebook browser maps cluster libraries random soak slurm engines ssh)
 
 # Prints the tests of a part of `test all`. A test belongs to the part with the longest path, so `cluster` has all the rest.
 paths_of() {
     case "$1" in
         source) say tests/{coverage,docs,editors} ;;
-        notebook) say tests/{browser,end_to_end,integration/notebook,jupyter_server} tests/unit/{cells,loops,ui} ;;
+        notebook) say tests/{end_to_end,integration/notebook,jupyter_server} tests/unit/{cells,loops,ui} ;;
+        browser) say tests/browser ;;
         maps) say tests/integration/maps tests/unit/{maps,runtime/fingerprints} ;;
         cluster) say tests ;;
         libraries) say tests/{differential,integration/programs} tests/unit/{integrations,pickling} ;;
+        random) ;;  # its tests have a mark instead
         soak) say tests/integration/notebook/test_soak.py ;;
         slurm) say tests/launchers ;;
         engines) say tests/engines ;;
@@ -261,7 +274,7 @@ pytest_of() {
 # Runs the tests of a part in parallel, and then its tests that need a whole core.
 pytest_in_parallel() {
     local failed=0 no_tests=5
-    pytest_of "$1" "${in_parallel[@]}" -m "not serial" -o faulthandler_timeout=3660 || failed=1
+    pytest_of "$1" "${in_parallel[@]}" -m "not serial and not random" -o faulthandler_timeout=3660 || failed=1
     pytest_of "$1" -m serial || [ $? -eq "$no_tests" ] || failed=1
     return "$failed"
 }
@@ -276,6 +289,7 @@ run_part() {
             pytest_in_parallel source || failed=1
             "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=1
             ;;
+        random) pytest_of random "${in_parallel[@]}" -m random -o faulthandler_timeout=3660 tests/integration || failed=1 ;;
         soak) pytest_of soak -o faulthandler_timeout=3660 || failed=1 ;;
         engines | slurm | ssh) pytest_of "$1" -o faulthandler_timeout=1260 || failed=1 ;;
         *) pytest_in_parallel "$1" || failed=1 ;;
@@ -333,6 +347,7 @@ case "$*" in
         install jupyter,examples test-more lint docs
         add_old_versions bokeh
         add_chromium
+        add_shellcheck
         run_tests -m "not slow" "${first_folders[@]/#/--ignore=}"
         ;;
     "test all" | "test all "*)
@@ -351,6 +366,7 @@ case "$*" in
         add_old_versions lowest
         add_ssh_wheels
         add_chromium
+        add_shellcheck
         add_servers
         run_parts "${chosen[@]}"
         ;;

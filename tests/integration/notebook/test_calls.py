@@ -113,6 +113,7 @@ def test_random_calls_fail_and_resume(notebook: Notebook) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.random
 @pytest.mark.timeout(3600)
 def test_many_random_calls_fail_and_resume(notebook: Notebook, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(notebook, "cell_s", 3600)

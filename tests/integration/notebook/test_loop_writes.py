@@ -257,7 +257,9 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
     return "equal after early writes" if "has written the first" in error else "equal"
 
 
-@pytest.mark.parametrize("first", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(25, 500, 25))])
+@pytest.mark.parametrize(
+    "first", [0, *(pytest.param(n, marks=[pytest.mark.slow, pytest.mark.random]) for n in range(25, 500, 25))]
+)
 def test_random_loops_are_equal_or_refused_after_resume(
     notebook: Notebook, first: int, tmp_path: Path
 ) -> None:
