@@ -128,7 +128,7 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - Compare values only within a row. The machine is virtual, and its speed varies by a factor of up to two.
   [results.json](results.json) has all samples, and the date and the versions of each row.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
-  [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
+  delays each process of Ray 2.60.1.
 - The environment does not have PyArrow, so pandas keeps each string as a Python object. Only the four rows of
   [cached_table.py](cached_table.py) are measured with it: install it last, and use `--only text`.
 - "joblib" is its default backend, loky. For the look-ups, it has `batch_size=100`, which is faster than its default.

@@ -1,7 +1,7 @@
 """CVXPY: variables, parameters and constraints from different processes stay different.
 
-CVXPY identifies them by a number that each process counts from 1. It treats two variables with the same number as one,
-and returns a wrong optimum. See findings/cvxpy-variables-of-two-processes-are-one.sh.
+CVXPY 1.10.0 identifies them by a number that each process counts from 1. It treats two variables with the same number
+as one, and returns a wrong optimum.
 
 The numbers must fit into 31 bits, so random numbers alone would collide now and then. Therefore:
 

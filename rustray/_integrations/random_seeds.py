@@ -82,5 +82,5 @@ def renew_after_fork() -> None:
     # Parts of PyTorch import SymPy.
     if sympy := imported("sympy"):
         sympy.core.random.seed()
-        # See findings/sympy-dummies-of-forked-processes-are-equal.sh. SymPy uses the same range.
+        # SymPy 1.14.0 draws this number at its import, so the dummies of forked processes would be equal.
         sympy.Dummy._base_dummy_index = sympy.core.random.randint(10**6, 9 * 10**6)

@@ -1,7 +1,7 @@
 """SciPy: distributions such as `stats.Normal` and `stats.Uniform` keep their class and their parameters.
 
-pickle calls `Normal.__new__` without arguments, which returns a standard normal distribution. Also, attributes such as
-`Uniform.a` exist only after a process has called the constructor. See findings/scipy-normal-becomes-standard-normal.sh.
+pickle calls `Normal.__new__` without arguments. In SciPy 1.17.1, this returns a standard normal distribution. Also,
+attributes such as `Uniform.a` exist only after a process has called the constructor.
 """
 
 from __future__ import annotations

@@ -136,7 +136,7 @@ def test_the_cache_hits_after_a_local_call_or_its_message_says_how(
 
     if package == "attr" and sys.version_info >= (3, 13):
         # A known limit: a worker cannot identify a local function that was renamed after its import.
-        # See findings/attrs-renames-evolve-for-each-class.sh.
+        # attrs 26.1.0 renames its function `evolve` for each new class.
         with pytest.raises(AssertionError, match="DeserializationError: .* has created `attr._make.evolve`"):
             outcome(ignore="[]")
         return
