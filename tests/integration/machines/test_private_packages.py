@@ -143,6 +143,11 @@ def test_another_build_of_the_same_project_passes(server: Server, build: str) ->
     assert server.files() == {"model.py"}
 
 
+def test_a_package_without_code_and_summary_passes(server: Server) -> None:
+    server.connect(wheel(server.index, {}))
+    assert server.environment._record("lab")
+
+
 def test_a_package_that_the_index_lacks_is_only_named(
     server: Server, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -524,9 +524,9 @@ def is_same(identity: Identity, hashes: Set[str], metadata: str) -> bool:
     most of them.
     """
     own, summary = identity
-    if own and 2 * len(hashes.intersection(own)) >= len(own):
+    if summary and f"Summary: {summary}" in map(str.strip, metadata.splitlines()):
         return True
-    return bool(summary) and f"Summary: {summary}" in map(str.strip, metadata.splitlines())
+    return 2 * len(hashes.intersection(own)) >= len(own) if own else not (summary or hashes)
 
 
 def configured_index() -> str:
