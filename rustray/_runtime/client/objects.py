@@ -479,7 +479,7 @@ class ObjectRef(Generic[T_co]):
     exists as long as any process of the cluster has a reference to it.
     """
 
-    __slots__ = ("_dropped", "_entry", "_table")
+    __slots__ = ("__weakref__", "_dropped", "_entry", "_table")
 
     def __init__(self, table: ObjectTable, entry: Entry) -> None:
         self._table = table

@@ -200,6 +200,7 @@ class Session:
         self.reader.tick(now)
         self.backend.tick(now)
         self.tasks.tick()
+        self.code.tick()
         self.describer.report_failures()
         self.runs.tick(now)
         with self._ticking:
