@@ -20,7 +20,7 @@ from rustray._base.system.files import read_system_file
 
 
 class Machine(NamedTuple):
-    """A machine and a namespace of process ids. Process ids can only be compared if both are equal."""
+    """A machine and a namespace of process ids."""
 
     host: str
     system: str  # "BOOT_ID PID_NAMESPACE". Containers on one machine share only the boot id.
@@ -29,6 +29,11 @@ class Machine(NamedTuple):
     def id(self) -> str:
         """The boot id, or else the name of the machine. It is the same in all containers of a machine."""
         return self.system.partition(" ")[0] or self.host
+
+    @property
+    def key(self) -> str:
+        """Equal in processes that can compare their ids. The host name may change, so it is the last resort."""
+        return self.system or self.host
 
     def was_rebooted(self, here: Machine) -> bool:
         """Return whether this is an earlier boot of the machine of `here`."""

@@ -191,5 +191,5 @@ def _machine_id(lock_file: os.stat_result) -> str:
     boot = ""
     with contextlib.suppress(OSError), open("/proc/sys/kernel/random/boot_id") as file:  # only on Linux
         boot = file.read()
-    identity = (socket.gethostname(), boot, lock_file.st_dev, lock_file.st_ino)
+    identity = (boot or socket.gethostname(), lock_file.st_dev, lock_file.st_ino)
     return hashlib.sha256(repr(identity).encode()).hexdigest()[:16]

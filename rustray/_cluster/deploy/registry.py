@@ -98,7 +98,7 @@ class Process(NamedTuple):
     @property
     def is_running(self) -> bool:
         """Whether the process is running now."""
-        is_here = Machine(self.hostname, self.system) == this_machine()
+        is_here = Machine(self.hostname, self.system).key == this_machine().key
         return is_here and self.create_time is not None and create_time(self.pid) == self.create_time
 
     @property
@@ -149,7 +149,7 @@ def _registered() -> list[Process]:
         except (OSError, ValueError):
             continue  # incomplete, or not a session folder
         machine = Machine(process.hostname, process.system)
-        if machine == here or machine.was_rebooted(here):
+        if machine.key == here.key or machine.was_rebooted(here):
             registered.append(process)
     return sorted(registered, key=lambda process: process.started)
 

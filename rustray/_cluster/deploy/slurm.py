@@ -150,7 +150,8 @@ def cancel_left_jobs(jobs_file: str) -> LeftJobs | None:
     except (OSError, msgspec.DecodeError):
         return None
     here = this_machine()
-    if known.machine is None or not (known.machine == here or Machine(*known.machine).was_rebooted(here)):
+    machine = Machine(*known.machine or ("", ""))
+    if not (machine.key == here.key or machine.was_rebooted(here)):
         return None  # login nodes can share the runtime folder
     try:
         jobs = _find_marked(known)

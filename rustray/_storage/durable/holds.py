@@ -15,7 +15,7 @@ _PREFIX = "held-by_"
 
 
 def _machine() -> str:
-    return sha256(ascii(tuple(this_machine())).encode()).hexdigest()[:16]
+    return sha256(this_machine().key.encode()).hexdigest()[:16]
 
 
 def _name(pid: int) -> str:

@@ -197,3 +197,19 @@ def test_programs_and_async_elements_count_for_the_cpu_time():
     rustray.map(overlapping, range(10), name="with overlap")
     usage = run_named("with overlap", "done").usage
     assert usage.cpu_seconds >= 0.2 and usage.peak_memory and not usage.peak_input
+
+
+@pytest.mark.parametrize("step_s", [-7200, 7200])
+def test_a_step_of_the_wall_clock_changes_no_duration(tmp_path, monkeypatch, step_s):
+    gate = Gate(tmp_path / "gate")
+    began = time.monotonic()
+    results = rustray.map(lambda _x: gate.wait(), [1], name=f"stepped{step_s}", block=False)
+    gate.wait_for_waiters()
+    least_s = results._state.elapsed_s
+    monkeypatch.setattr("time.time", lambda wall=time.time: wall() + step_s)
+    gate.open()
+    list(results)
+    eventually(lambda: results._state.has_ended)
+    run = run_named(f"stepped{step_s}", "done")
+    assert least_s <= results._state.elapsed_s <= time.monotonic() - began
+    assert 0 < run.seconds <= time.monotonic() - began

@@ -73,7 +73,7 @@ class CellCards:
             return CellPart(self._id, number=1)
         state = self._card.state
         _cell, number, done, seconds = loop_of(state).part
-        return CellPart(self._id, number + 1, done + state.done, seconds + time.time() - state.started)
+        return CellPart(self._id, number + 1, done + state.done, seconds + time.monotonic() - state.began)
 
     def new(self, state: MapState) -> MapCard:
         id = uuid.uuid4().hex
@@ -156,7 +156,7 @@ class CellCard(MapCard):
 
     def __init__(self, state: MapState, id: str, read_preview: Callable[[], bytes]) -> None:
         super().__init__(state, id)
-        self._started = state.started
+        self._began = state.began
         self._sites: dict[str, SiteTotals] = {}
         self._earlier_notes: dict[str, None] = {}
         self._outcome: RunState | None = None
@@ -189,7 +189,7 @@ class CellCard(MapCard):
 
     @property
     def _elapsed_s(self) -> float:
-        return time.time() - self._started
+        return time.monotonic() - self._began
 
     @property
     def _packed_preview(self) -> bytes:

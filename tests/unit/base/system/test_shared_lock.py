@@ -81,3 +81,12 @@ def test_a_silent_machine_loses_the_lock_and_learns_it(path: Path, monkeypatch: 
             frozen.confirm()
         frozen.release()
         successor.confirm()
+
+
+@pytest.mark.linux
+def test_a_machine_recognizes_its_lock_under_another_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before = shared_lock._machine_id(tmp_path.stat())
+    monkeypatch.setattr("socket.gethostname", lambda: "another-name")
+    assert shared_lock._machine_id(tmp_path.stat()) == before

@@ -72,6 +72,11 @@ class TestProcesses:
         registry.sweep()
         assert not os.path.exists(before.folder) and os.path.exists(elsewhere.folder)
 
+    @pytest.mark.linux
+    def test_processes_stay_if_the_machine_gets_another_name(self) -> None:
+        before = register(hostname="its-earlier-name")
+        assert [process.folder for process in registry.processes()] == [before.folder]
+
     def test_a_zombie_is_not_running(self) -> None:
         ended = os.posix_spawnp("true", ["true"], {})
         eventually(lambda: not is_running(ended))

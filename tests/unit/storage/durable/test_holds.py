@@ -5,6 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
+
+from rustray._base.system.processes import this_machine
 from rustray._storage.durable import holds
 
 
@@ -23,3 +26,10 @@ def test_a_process_of_another_machine_must_touch_its_hold(tmp_path: Path) -> Non
     os.utime(tmp_path / other, (100, 100))
     assert not holds.is_abandoned(str(tmp_path), other, silent_since=99)
     assert holds.is_abandoned(str(tmp_path), other, silent_since=101)
+
+
+@pytest.mark.linux
+def test_the_name_of_the_machine_does_not_matter(monkeypatch: pytest.MonkeyPatch) -> None:
+    own = holds.own_hold()
+    monkeypatch.setattr(holds, "this_machine", lambda: this_machine()._replace(host="another name"))
+    assert holds.own_hold() == own

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from rustray._base.model.runs import Run, RunDetails
-from rustray._base.system.processes import Machine
+from rustray._base.system.processes import Machine, this_machine
 from rustray._storage.durable import record_file, runs
 from rustray._storage.durable.record_file import FileRecord
 from rustray._storage.durable.retention import KEPT_S, CleanupPlan, DiskSpace, RunSize, plan_cleanup
@@ -90,6 +90,12 @@ def running(store: RunStore, owner: ProcessIdentity) -> RunFolder:
         ({"created": -1.0}, 0, "lost"),
         ({"machine": Machine("other", "system"), "created": -1.0}, -86400, "running"),
         ({"machine": Machine("other", "system")}, 86400, "lost"),
+        pytest.param(
+            {"machine": this_machine()._replace(host="earlier name")},
+            86400,
+            "running",
+            marks=pytest.mark.linux,
+        ),
     ],
 )
 def test_a_run_without_an_owner_is_lost(tmp_path: Path, change: dict, age_s: int, state: str) -> None:

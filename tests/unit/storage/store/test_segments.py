@@ -29,6 +29,12 @@ def small_disk(tmp_path: Path) -> Iterator[str]:
     subprocess.run(["umount", tmp_path], check=True)
 
 
+def test_a_removed_folder_is_created_again(tmp_path: Path) -> None:
+    folder = tmp_path / "spill"
+    os.close(shared_memory.create_segment(str(folder), MIB))
+    assert folder.stat().st_mode & 0o777 == 0o700
+
+
 def test_a_segment_has_no_name_and_is_fully_allocated(tmp_path: Path) -> None:
     fd = shared_memory.create_segment(str(tmp_path), 3 * MIB)
     result = os.fstat(fd)
@@ -61,9 +67,10 @@ def test_a_full_filesystem_without_root(tmp_path: Path, monkeypatch: pytest.Monk
         os.fstat(opened[0])
 
 
-def test_a_missing_folder_is_an_error(tmp_path: Path) -> None:
+def test_a_folder_that_cannot_be_created_is_an_error(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
     with pytest.raises(StoreError, match="missing"):
-        shared_memory.create_segment(str(tmp_path / "missing"), MIB)
+        shared_memory.create_segment(str(tmp_path / "file" / "missing"), MIB)
 
 
 def test_a_segment_in_memory_does_not_depend_on_a_filesystem(monkeypatch: pytest.MonkeyPatch) -> None:
