@@ -16,7 +16,7 @@ from rustray._base.model.runs import ID_DIGITS, Run, RunningInput, latest_state
 from rustray._base.model.structs import MAX_INT
 from rustray._base.text import colours, short_duration
 from rustray._base.wire.messages.queries import ListRuns, SkipElement, StopRun
-from rustray._maps.nests.saved import SavedRun, find_run, saved_runs
+from rustray._cells.nests.saved import SavedRun, find_run, saved_runs
 from rustray._runtime.console.bars import laid_out
 from rustray._storage.durable.runs import RunStore
 from rustray._ui.dashboard.run_page import code_html, page_data

@@ -10,8 +10,7 @@ The job runs in the *owner* of the tasks. The owner is the driver itself, or the
 survives a restart of the kernel. The owner never unpickles an input or a value.
 
 `saved/` saves finished values. The driver, the job and the workers share it, and the modules beside these folders.
-`loops/` has what a plain loop does differently, and `nests/` makes one run of a cell with several executions.
-Pools also use `plan` and `paces`.
+`loops/` has what a plain loop does differently. Pools also use `plan` and `paces`.
 
 Start with `driver/run.py`, and then read `job/core.py`.
 """

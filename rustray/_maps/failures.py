@@ -27,10 +27,14 @@ MAX_LABEL = 60
 MAX_MESSAGE = 200
 
 
+def has_default_repr(value: object) -> bool:
+    return type(value).__repr__ is object.__repr__
+
+
 class _Repr(reprlib.Repr):
     def repr_instance(self, value: object, level: int) -> str:
         """Show only the class or the name of an object whose `repr` has its address."""
-        if type(value).__repr__ is object.__repr__:
+        if has_default_repr(value):
             return f"<{type(value).__name__}>"
         if isinstance(value, FunctionType):
             return value.__name__

@@ -10,10 +10,11 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from rustray import clusters
+from rustray._storage.durable.runs import RunStore
 
 from ..support import ROOT
 
@@ -33,11 +34,13 @@ class Lab:
     url: base URL, with a slash at the end.
     token: token of its user.
     notebooks: its root folder.
+    runs: its saved runs. Each test has another data folder.
     """
 
     url: str
     token: str
     notebooks: Path
+    runs: RunStore = field(default_factory=RunStore.here)
 
     def page(self, workspace: str, path: str = "") -> str:
         """Return the URL of a page.

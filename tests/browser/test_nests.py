@@ -38,19 +38,19 @@ print("collected", len(energies))"""
 POINTS = "() => Bokeh.documents.at(-1)?.get_model_by_name('points').data.y.length"
 
 
-def save_older_runs(count: int) -> None:
+def save_older_runs(store: RunStore, count: int) -> None:
     for number in range(count):
         run = Run(
             f"{number:032x}", "map", f"night{number}", "a.py", "failed", time.time() - 1000 - number, 1.0
         )
-        folder = RunStore.here().folder(series_of(number), run.started, run.id)
+        folder = store.folder(series_of(number), run.started, run.id)
         folder.create()
         folder.write_state(SavedState(run, RunDetails(), ProcessIdentity.current(), {"outputs": []}, "DONE"))
 
 
 def test_a_named_loop_is_one_run_on_each_screen(lab: Lab, page: Page) -> None:
     cluster = clusters.start("nests", num_cpus=2)
-    save_older_runs(60)
+    save_older_runs(lab.runs, 60)
     (folder := lab.notebooks / "nests").mkdir()
     write_notebook(file := folder / "nests.ipynb", SETUP, NEST)
     page.goto(lab.page("nests", "nests/nests.ipynb"))
@@ -95,5 +95,5 @@ def test_a_named_loop_is_one_run_on_each_screen(lab: Lab, page: Page) -> None:
     sidebar.get_by_role("button", name="Show more").click()
     expect(saved.filter(has_text="night")).to_have_count(60)
     expect(saved.filter(has_text="many")).to_have_count(1)
-    for folder_of_run in RunStore.here().folders():  # later tests expect their own runs in a short list
+    for folder_of_run in lab.runs.folders():  # later tests expect their own runs in a short list
         folder_of_run.remove()

@@ -94,7 +94,7 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
       return true; // the server explains why it keeps the last node
     }
     const body = await server.endedByScaling(name, nodes).then(
-      ended => (ended.length ? `This ends ${ended.join(', ')}. Their state is lost.` : ''),
+      ended => (ended.length ? `This ends ${ended.join(', ')}. ${ended.length > 1 ? 'Their' : 'Its'} state is lost.` : ''),
       () => 'The cluster does not answer, so this may end actors. Their state would be lost.'
     );
     const count = present - nodes > 1 ? `${present - nodes} nodes` : 'a node';

@@ -64,7 +64,7 @@ class Execution(NamedTuple):
         The outer variables and the arguments, as numbers and short texts.
     is_held
         Whether lines or executions may follow it, and fail.
-    is_last
+    is_only_execution
         See `LoopKind`.
     """
 
@@ -76,7 +76,7 @@ class Execution(NamedTuple):
     repeated: RepeatedElement | None = None
     outer: Mapping[str, object] = {}
     is_held: bool = False
-    is_last: bool = False
+    is_only_execution: bool = False
 
 
 class _Parts(NamedTuple):

@@ -156,7 +156,7 @@ def with_first_inputs(task: Task, error: bytes) -> bytes:
     """Add the first calls of its chain to the packed error of a task. Its own arguments may only be "<DataFrame>"."""
     texts = []
     for name, args, positions in () if task.output else _inherited_calls(task):
-        refs = [Dependency(at, Stored(b"")) for at in positions if not isinstance(at, bytes)]
+        refs = tuple(Dependency(at, Stored(b"")) for at in positions if not isinstance(at, bytes))
         texts.append(f"{name}({input_of_call(Call(0, args=args, deps=refs))})")
     if texts[MAX_FIRST_CALLS:]:
         texts[-1] = "and others"

@@ -154,6 +154,16 @@ def test_the_run_is_lost_with_its_kernel(notebook: Notebook, gate: Gate, line: s
     assert re.search("12 iterations done, [4-8] reused", resumed.card), resumed
 
 
+def test_the_advice_to_cancel_an_execution_of_an_earlier_kernel_works(notebook: Notebook, gate: Gate) -> None:
+    notebook.start(nest("orphan", inner=HELD_IN_SIZE_2))
+    gate.wait_for_waiters()
+    notebook.restart()
+    prepare(notebook)
+    advice = re.search(r"%rustray cancel \w+", notebook.run(nest("orphan")).text["stderr"])
+    assert advice and "Stopping" in notebook.run(advice[0]).text["stdout"]
+    eventually(lambda: [run.state for run in rustray.runs("orphan")] == ["done", "lost"])
+
+
 def test_the_run_is_lost_with_its_cell_server(notebook: Notebook, gate: Gate) -> None:
     server = "rustray._cells.cell_client.cell_client(rustray._runtime.client.session.current())"
     pid = notebook.run(f"import os\n{server}.in_store(lambda store: os.getpid())").value

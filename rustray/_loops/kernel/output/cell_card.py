@@ -17,12 +17,12 @@ from rustray._base.model.runs import CellPart, RunState
 from rustray._base.text import counted, short_duration, state_and_time
 from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.cell_client import known_clients
+from rustray._cells.nests.tracker import NestEnd
 from rustray._integrations.ipykernel import is_console, is_restart, is_restarting
 from rustray._loops.kernel.notes.idle_cpus import GAIN
 from rustray._maps import progress
 from rustray._maps.driver.card import CLOCK_S, NEWS_S, YOUNG_S, MapCard
 from rustray._maps.loops.kind import loop_of
-from rustray._maps.nests.tracker import NestEnd
 from rustray._maps.records import Origin, Status
 from rustray._maps.state import MapState
 from rustray._maps.tracker import failures_of

@@ -11,7 +11,6 @@ import time
 from collections.abc import Iterator
 
 from rustray._base import config
-from rustray._base.model.runs import ID_DIGITS
 from rustray._base.text import byte_size
 from rustray._base.wire.builds import PYTHON
 from rustray._maps.records import Layout
@@ -103,7 +102,7 @@ class RunWriter:
                     f"This run has no room to save its values, because unfinished runs fill the "
                     f"{byte_size(self.store.limit)} of {config.RUNS_GIB.variable}. The largest is {largest.name} of "
                     f"{largest.notebook}, with {byte_size(blocking[0].size)}. Resume it, or remove it: "
-                    f"{self._command} {largest.id[:ID_DIGITS]} --clear"
+                    f"{self._command} {largest.short_id} --clear"
                 )
         return ""
 

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable, Sequence
 
 from rustray._base.model.runs import Failure, Run, RunDetails, RunState
+from rustray._cells.nests.parts import NestRecord, Part
 from rustray._maps.loops.kind import LoopKind
-from rustray._maps.nests.parts import NestRecord, Part
 from rustray._maps.records import MapRequest, Status
 from rustray._maps.saved.owner import RunWriter
 from rustray._maps.tracker import RunTracker
@@ -112,7 +112,7 @@ class NestTracker(RunTracker):
             seconds=own.seconds,
             error=WITHOUT_KERNEL if own.state == "lost" else own.error or run.error,
         )
-        if self._parts[2].is_last:
+        if self._parts[2].is_only_execution:
             run = run._replace(total=part.run.total, remaining_s=part.run.remaining_s)
         elif own.state == "done":
             run = run._replace(total=run.done)

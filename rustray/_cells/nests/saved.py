@@ -10,7 +10,7 @@ import msgspec
 
 from rustray._base.metrics.runs import LOST
 from rustray._base.model.runs import Run, RunUsage
-from rustray._maps.nests.parts import NestRecord, Part
+from rustray._cells.nests.parts import NestRecord, Part
 from rustray._storage.durable.runs import VALUES, RunFolder, RunStore, StoredRun, read_all
 
 UNFINISHED = "Its cell has not reached its end."
@@ -70,7 +70,7 @@ def _from_parts(saved: SavedRun, run: Run) -> StoredRun | None:
     for part in parts:
         record = record.plus(Part(part.run, part.state.details, part.state.layout.get("outer", {})))
     whole = record.run._replace(
-        seconds=(run.seconds or 0.0) + run.part.earlier_s, state=run.state, error=run.error
+        seconds=(run.seconds or 0.0) + run.part.earlier_s, state=run.state, error=run.error, part=run.part
     )
     if run.state == "done" and stored.is_finished:
         whole = whole._replace(total=whole.done)

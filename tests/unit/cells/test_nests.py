@@ -9,8 +9,8 @@ import pytest
 
 from rustray._base.model.previews import Preview, Sample
 from rustray._base.model.runs import CellPart, Run, RunDetails, RunningInput, RunUsage
-from rustray._maps.nests.parts import NestRecord, Part
-from rustray._maps.nests.saved import UNFINISHED, find_run, saved_runs
+from rustray._cells.nests.parts import NestRecord, Part
+from rustray._cells.nests.saved import UNFINISHED, find_run, saved_runs
 from rustray._maps.preview.sampling import MAX_SAMPLES, level_of
 from rustray._storage.durable.runs import (
     HELD,
