@@ -125,13 +125,15 @@ def watching_curves(space: dict[str, Any]) -> Iterator[None]:
     """Send the curves of the cell that runs in this block. The thread that calls the worker's ticks does the scans."""
     session = current()
     task = running.get()
+    assert task is not None
+    task.is_cell = True
     thread = threading.get_ident()
     lock = threading.Lock()
     watch = CurveWatch(space)
     first = due = time.monotonic() + FIRST_S
 
     def send(stack: Sequence[FrameType]) -> None:
-        if task is not None and (curves := watch.scan(stack)):
+        if curves := watch.scan(stack):
             task.notify(curves)
             task.channel.flush()
 

@@ -32,6 +32,7 @@ from rustray._runtime.worker.channel import ResultSender, Submitter, running
 from rustray._runtime.worker.executor import ArgumentLost, Exit, TaskExecutor, arguments_text, cancellation
 from rustray._runtime.worker.failures import kept_failures
 from rustray._runtime.worker.output import TaskOutput
+from rustray._runtime.worker.peek import pause
 from rustray.actor import ActorExit
 
 
@@ -239,6 +240,8 @@ class ActorHost:
 
     def find(self, call: Call) -> Callable[..., object]:
         """Return the function that a call runs. Raises TaskCancelledError if the call was cancelled before."""
+        if pause.current is not None:
+            pause.before_call()
         if self.executor.session.hooks.cancelled_calls and (task := running.get()) is not None:
             self.executor.check_not_cancelled(task)
         name = call.method.partition("@")[0]
