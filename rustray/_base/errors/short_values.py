@@ -26,15 +26,20 @@ _SIMPLE = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid"})
 _SHAPED = frozenset("anndata astropy cupy jaxlib numpy pandas polars pyarrow scipy torch xarray".split())
 _SECRET = re.compile(r"(passw(or)?d|secret|token|credentials?|(api|access|private|secret)_?key)$", re.I)
 """The names whose values are hidden even where the user has asked for texts, as with `%xmode Verbose`."""
-_URL = re.compile(r"\b([a-z][a-z0-9+.:-]{0,30}://)(?:\S*@)?([^\s?#;]*)\S*", re.I)
+_LOGIN = r"[^\s/?#:@]*:(?!\d+[/?#])[^\s@]*@(?:[^\s?#]*@)?|[^\s/?#]*@"
+"""A user with a password, which may have any character, or a user alone. A path or a query may also have an `@`."""
+_URL = re.compile(rf"\b([a-z][a-z0-9+.:-]{{0,30}}://)(?:{_LOGIN})?([^\s?#;&]*)\S*", re.I)
 _FIELD_NAME = re.compile(r"[^\W\d](?:[^\W\d]|[ -]){0,23}\d{0,2}")
 _SUFFIXES = (
-    "arrow avi bam bin bz2 cif ckpt csv dat db dcm docx fa fasta fastq feather fits flac geojson gif gpkg grib gz h5 "
-    "h5ad hdf5 html ipynb joblib jpeg jpg json jsonl log mat md mov mp3 mp4 nc nii npy npz onnx out parquet pdb pdf "
-    "pickle pkl png pt pth py root safetensors sdf shp sqlite svg tar tif tiff toml tsv txt vcf wav xls xlsx xml xyz "
-    "xz yaml yml zarr zip zst"
+    "arrow avi bam bin bz2 cif ckpt csv czi dat db dcm docx edf fa fasta fastq feather fits flac fq geojson gif gpkg "
+    "grib gz h5 h5ad hdf5 html ipynb joblib jpeg jpg json jsonl log mat md mov mp3 mp4 nc nii npy npz onnx out parquet "
+    "pdb pdf pickle pkl png pt pth py root safetensors sdf shp sqlite svg tar tif tiff toml tsv txt vcf wav xls xlsx "
+    "xml xyz xz yaml yml zarr zip zst"
 )
-_FILE_NAME = re.compile(rf"[\w./~*+()-]*\.({_SUFFIXES.replace(' ', '|')})", re.I)
+_FILE_NAME = re.compile(
+    rf"[\w./~*+()-]*\.({_SUFFIXES.replace(' ', '|')})|[\w.~-]*/[\w./~*+(), -]*\.[a-z]\w{{0,4}}", re.I
+)
+"""A name with a known suffix, or a path with a folder and any short suffix."""
 MAX_PATH = 1000
 
 

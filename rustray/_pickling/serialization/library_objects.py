@@ -119,8 +119,6 @@ def reduce_sentinel(value: object) -> Reduced:
     variables = modules.variables_of(sys.modules.get(kind.__module__))
     for name in _sentinel_names(kind.__module__, kind.__name__):
         if variables.get(name) is value and _is_stateless(value):  # the user may have set an attribute
-            if kind.__module__ == "dataclasses":  # Python 3.15 lacks the classes of these markers
-                return getattr, (sys.modules["dataclasses"], name)
             return _sentinel, (kind, name, *reduced[:2])
     return reduced
 

@@ -71,7 +71,10 @@ def batch_notebooks() -> list[str]:
 
     with contextlib.suppress(psutil.Error, OSError):
         runner = psutil.Process(os.getppid())
-        return [os.path.join(runner.cwd(), name) for name in _notebooks_in(runner.cmdline())]
+        command = runner.cmdline()
+        # `jupyter execute` adds a missing suffix.
+        names = _notebooks_in(command) or [f"{word}.ipynb" for word in command]
+        return [os.path.join(runner.cwd(), name) for name in names]
     return []
 
 

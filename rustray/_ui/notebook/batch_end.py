@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._integrations.ipykernel import is_batch_run
 from rustray._maps.driver.run import background_maps
+from rustray._maps.kinds import MAP
 from rustray._runtime.client.program_identity import batch_notebooks
 from rustray._runtime.client.session import current_or_none
 from rustray._runtime.console.tracebacks import running_shell
@@ -35,15 +36,20 @@ def wait_after_last_cell(result: ExecutionResult | None) -> None:
         return
     shell = running_shell()
     states = [*(cell.state for cell in waiting_table(shell.user_ns).background()), *background_maps]
-    running = [state.layout.name for state in states if not state.has_ended]
-    if not running:
+    # `%rustray get` would have removed a failed cell. But the program may have handled the errors of `rustray.map`.
+    names = [
+        state.layout.name
+        for state in states
+        if not state.has_ended or (state.errors and state.layout.kind != MAP)
+    ]
+    if not names:
         return
     executed = Counter(source.strip() for source in shell.history_manager.input_hist_raw)  # type: ignore[union-attr]
     source = (result.info.raw_cell or "").strip()  # type: ignore[union-attr]
     for cells in map(_code_cells, batch_notebooks()):
         if cells and cells[-1] == source and executed[source] >= cells.count(source):
             try:
-                get(running)
+                get(names)
             except Exception as error:  # IPython would only print it
                 shell.showtraceback()
                 result.error_in_exec = error

@@ -302,6 +302,14 @@ def test_a_damaged_run_is_listed_and_keeps_its_values(
     assert f"{state} is damaged" in capsys.readouterr().err
 
 
+def test_a_truncated_file_of_values_is_named_as_damaged(store: Path) -> None:
+    sweep("1 / x", [1, 0])
+    (values,) = store.glob("runs/*/*/values")
+    values.write_bytes(values.read_bytes()[:50])
+    with pytest.raises(RustRayError, match="damaged"):
+        rustray.runs()[0].results  # noqa: B018
+
+
 def test_a_run_of_a_newer_version_is_listed_and_left_alone(
     store: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

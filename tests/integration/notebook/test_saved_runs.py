@@ -214,19 +214,29 @@ def test_get_finds_saved_maps_and_says_what_is_missing(notebook: Notebook) -> No
     assert "It has 2 values, and lacks the others: 1 failed." in shown.text["stdout"]
 
 
-@pytest.mark.parametrize(("last_line", "status"), [("open('done', 'w').close()", 0), ("1 / 0", 1)])
-def test_a_batch_notebook_waits_for_its_background_cell(tmp_path: Path, last_line: str, status: int) -> None:
+@pytest.mark.parametrize(
+    ("name", "body", "status"),
+    [
+        ("a", "time.sleep(6)\nopen('done', 'w').close()", 0),
+        ("a.ipynb", "time.sleep(6)\n1 / 0", 1),
+        ("a.ipynb", "1 / 0", 1),
+    ],
+)
+def test_a_batch_notebook_waits_for_its_background_cell(
+    tmp_path: Path, name: str, body: str, status: int
+) -> None:
     sources = [
         "%load_ext rustray\n%rustray init --new --num-cpus 2\nimport time",
         "%%remote -b --name endless\ntime.sleep(1000)",
         "1",  # the same as the last cell, which must not wait yet
         "%rustray cancel endless",
-        f"%%remote -b\ntime.sleep(6)\n{last_line}",
+        f"%%remote -b\n{body}",
+        "time.sleep(3)",
         "1",
         "",
     ]
     nbformat.write(new_notebook(cells=list(map(new_code_cell, sources))), tmp_path / "a.ipynb")
-    command = [Path(sys.executable).with_name("jupyter-execute"), "a.ipynb"]
+    command = [Path(sys.executable).with_name("jupyter-execute"), name]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert ran.returncode == status, ran.stderr
     assert (tmp_path / "done").exists() == (status == 0)

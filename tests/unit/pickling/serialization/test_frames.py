@@ -83,8 +83,13 @@ def test_values_are_described_without_their_repr(value: object, text: str) -> No
         ("https://ann:a@b/c@host:80/v1?key=abc#d", "'https://host:80/v1'"),
         ("jdbc:sqlserver://db;password=abc", "'jdbc:sqlserver://db'"),
         ("s3://bucket/a.csv", "'s3://bucket/a.csv'"),
+        ("s3://bucket/img@2x.png", "'s3://bucket/img@2x.png'"),
+        ("https://host:80/f?email=ann@lab.org&key=abc", "'https://host:80/f'"),
+        ("https://ann:a?b@host/f?email=ann@lab.org&key=abc", "'https://host/f'"),
+        ("https://abc@host/f", "'https://host/f'"),
+        ("missing/run 17.nwb", "'missing/run 17.nwb'"),
     ],
-    ids=range(16),
+    ids=range(21),
 )
 def test_an_error_shows_only_texts_that_are_locations(value: object, text: str) -> None:
     assert short(value, hides_texts=True) == text

@@ -24,6 +24,10 @@ import collections, dataclasses, datetime, enum, fractions, numpy as np
 class Config:
     rate: float
 
+@dataclasses.dataclass
+class Config2:
+    tags: list = dataclasses.field(default_factory=list)
+
 class Phase(enum.Enum):
     SOLID = 1
 
@@ -48,6 +52,7 @@ GOLDEN = {
     "fractions.Fraction(1, 3)": "5192cbb7 008d2a23 ca9820ae",
     "datetime.date(2020, 1, 2)": "e6d01060 0a546d57 bd43669e",
     "Config(0.5)": "d6edefa2 034fe57a 76958c19",
+    "Config2()": "b5026286 3c78d2f4 90cca38b",
     "Phase.SOLID": "beb4b687 11822200 ef7cc878",
     "np.float32(0.5)": "e7eb95ad 05f4e1aa 9b6fb0b3",
     "np.arange(6.0).reshape(2, 3)": "8db98fcb 45ab737e 3a9c1480",
