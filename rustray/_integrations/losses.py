@@ -12,7 +12,7 @@ import pickle
 import re
 import sys
 from collections.abc import Callable, Sequence
-from operator import methodcaller
+from operator import attrgetter, methodcaller
 from typing import Any, NamedTuple
 
 from rustray._integrations import NotSendable, Reduced, Reducer, package_of, set_attributes
@@ -45,14 +45,27 @@ def _repair(value: Any, parts: tuple[Any, Sequence[Repair]]) -> None:
         repair(value)
 
 
-def _attributes(*names: str) -> Loss:
+def _attributes(is_in: Callable[[Any], object], *names: str) -> Loss:
     """Return the loss of attributes that the receiver can assign again. It skips those that are None."""
 
-    def repairs(value: object) -> list[Repair]:
-        parts = {name: getattr(value, name, None) for name in names}
-        return [methodcaller("__setattr__", *pair) for pair in parts.items() if pair[1] is not None]
+    def keep(value: object) -> Reduced:
+        pairs = ((name, getattr(value, name)) for name in names)
+        return _with_repairs(
+            value, *(methodcaller("__setattr__", *pair) for pair in pairs if pair[1] is not None)
+        )
 
-    return Loss(", ".join(names), repairs, lambda value: _with_repairs(value, *repairs(value)))
+    return Loss(", ".join(names), is_in, keep)
+
+
+def _options(create: Callable[[Any], object], *names: str) -> Loss:
+    """Return the loss of attributes that count if they differ from those of a new object."""
+    read = attrgetter(*names)
+    return _attributes(lambda value: read(value) != read(create(value)), *names)
+
+
+def _has_own_form(formula: Any) -> bool:
+    """The constructor would turn `2*(x + y)` into `2*x + 2*y`."""
+    return type(formula).__module__.startswith("sympy.core.") and type(formula)(*formula.args) != formula
 
 
 def _reduce_with_all_attributes(value: object) -> Reduced:
@@ -102,7 +115,7 @@ def _circuit_text(circuit: Any) -> str:
     for step in circuit:
         if step.name == "REPEAT":
             tag = f"[{step.tag}]" if getattr(step, "tag", "") else ""
-            lines += f"REPEAT{tag} {step.repeat_count} {{", _circuit_text(step.body_copy()), "}"
+            lines += [f"REPEAT{tag} {step.repeat_count} {{", _circuit_text(step.body_copy()), "}"]
         else:
             numbers = ", ".join(map(repr, step.gate_args_copy()))
             lines.append(re.sub(r"\([^()]*\)(?=[^()\]]*$)", f"({numbers})", str(step)))
@@ -110,17 +123,23 @@ def _circuit_text(circuit: Any) -> str:
 
 
 _FORM = Loss(
-    "form",  # the constructor would turn `2*(x + y)` into `2*x + 2*y`
-    lambda formula: type(formula).__module__.startswith("sympy.core."),
-    lambda formula: (functools.partial(type(formula), evaluate=False), formula.args),
+    "form", _has_own_form, lambda formula: (functools.partial(formula.func, evaluate=False), formula.args)
 )
 LOSSES = {
-    "adaptive.AverageLearner1D": _attributes(
-        "alpha", "delta", "max_samples", "min_error", "min_samples", "neighbor_sampling"
+    "adaptive.AverageLearner1D": _options(
+        lambda learner: type(learner)(learner.function, learner.bounds),
+        "alpha",
+        "delta",
+        "max_samples",
+        "min_error",
+        "min_samples",
+        "neighbor_sampling",
     ),
     "astropy.WCS": Loss("matrix CD", lambda wcs: wcs.wcs.has_cd() and not wcs.wcs.has_pc(), _reduce_wcs),
-    "cantera.ThermoPhase": _attributes("basis"),
-    "datasketch.HyperLogLog": _attributes("hashfunc"),
+    "cantera.ThermoPhase": _attributes(lambda phase: phase.basis == "molar", "basis"),
+    "datasketch.HyperLogLog": _attributes(
+        lambda sketch: package_of(sketch.hashfunc) != "datasketch", "hashfunc"
+    ),
     "fipy.CellVariable": Loss("constraints", _has_constraints),
     "geopandas.GeometryArray": Loss("precision grid", lambda shapes: (_grid_of(shapes.to_numpy()) > 0).any()),
     "gymnasium.MujocoEnv": Loss("physics", bool, _reduce_with_all_attributes),
@@ -141,9 +160,14 @@ LOSSES = {
     "pydicom.Dataset": Loss(
         "edits of `pixel_array`", _has_edited_pixels, advice="Store them with set_pixel_data first"
     ),
-    "pyscf.SCF": _attributes("_eri"),
-    "pywt.ContinuousWavelet": _attributes(
-        "bandwidth_frequency", "center_frequency", "fbsp_order", "lower_bound", "upper_bound"
+    "pyscf.SCF": _attributes(lambda field: field._eri is not None, "_eri"),
+    "pywt.ContinuousWavelet": _options(
+        lambda wavelet: type(wavelet)(wavelet.name),
+        "bandwidth_frequency",
+        "center_frequency",
+        "fbsp_order",
+        "lower_bound",
+        "upper_bound",
     ),
     "rebound.Particle": Loss(
         "connection to its simulation",
@@ -171,7 +195,7 @@ LOSSES = {
 def find_reducer(kind: type) -> Reducer | None:
     losses = (LOSSES.get(f"{package_of(base)}.{base.__name__}") for base in kind.__mro__)
     loss = next(filter(None, losses), None)
-    return loss and functools.partial(_reduce, loss)
+    return None if loss is None else functools.partial(_reduce, loss)
 
 
 def _reduce(loss: Loss, value: object) -> Reduced:

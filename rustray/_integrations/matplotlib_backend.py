@@ -86,6 +86,15 @@ def is_drawing(value: object, levels: int = LEVELS) -> bool:
     return levels > 0 and bool(parts) and all(is_drawing(part, levels - 1) for part in parts)
 
 
+def figures_around(value: object, levels: int = LEVELS) -> Iterator[object]:
+    """Yield the figures of which a value is a part, or of which a list or an array has parts."""
+    if issubclass(type(value), Artist):
+        yield getattr(value, "figure", None) or value
+    elif levels > 0:
+        for part in _parts(value):
+            yield from figures_around(part, levels - 1)
+
+
 def show_closed(value: object) -> None:
     """Show the closed figures in a value."""
     if value is None or not host.is_worker:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterable, Iterator
 
-from rustray._cells.variables.records import Import
+from rustray._cells.variables.records import AssignedPart, Import
 
 
 def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
@@ -18,20 +18,31 @@ def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
 
 def edited_paths(nodes: Iterable[ast.AST]) -> frozenset[tuple[str, ...]]:
     """Return the dotted names whose parts are assigned or deleted, such as ("df", "loc") for `df.loc[0, "a"] = 1`."""
-    paths = set()
+    return frozenset(part.path for part in assigned_parts(nodes) if "()" not in part.path)
+
+
+def assigned_parts(nodes: Iterable[ast.AST]) -> frozenset[AssignedPart]:
+    """Return the assigned or deleted parts. A call without arguments is the step "()" of a path."""
+    parts = set()
     for node in nodes:
         if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
             root = node.value
             attributes: list[str] = []
-            while isinstance(root, ast.Attribute | ast.Subscript):
-                if isinstance(root, ast.Attribute):
-                    attributes.insert(0, root.attr)
-                else:
-                    attributes.clear()
-                root = root.value
+            while True:
+                match root:
+                    case ast.Attribute(root, attribute):
+                        attributes.insert(0, attribute)
+                    case ast.Call(root, [], []):
+                        attributes.insert(0, "()")
+                    case ast.Subscript(root):
+                        attributes = ["()"] if "()" in attributes else []
+                    case _:
+                        break
             if isinstance(root, ast.Name):
-                paths.add((root.id, *attributes))
-    return frozenset(paths)
+                names = sum(isinstance(part, ast.Name) for part in ast.walk(node))
+                is_plain = names == 1 and isinstance(node.ctx, ast.Store)
+                parts.add(AssignedPart((root.id, *attributes), ast.unparse(node) if is_plain else ""))
+    return frozenset(parts)
 
 
 def deleted_names(nodes: Iterable[ast.AST]) -> frozenset[str]:

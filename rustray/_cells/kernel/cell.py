@@ -6,7 +6,7 @@ import ast
 import re
 from typing import Any, NamedTuple, NoReturn
 
-from rustray._cells.cell_input import CellInput
+from rustray._cells.cell_input import SET_ORDERS, CellInput
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.worker_cell import cell_tree, compiled
 from rustray._integrations.settings.cell_settings import read_settings
@@ -15,7 +15,7 @@ from rustray._maps.driver.spec import Work
 from rustray._maps.worker.shared import Build
 from rustray._runtime.client.scheduling_classes import key_of
 from rustray._runtime.fingerprints import Uncacheable
-from rustray._runtime.fingerprints.values.comparison import COLLECTED
+from rustray._runtime.fingerprints.values.comparison import COLLECTED, IF_ANY
 from rustray._runtime.fingerprints.values.fingerprints import Subject
 
 FIRST_LINE_CHARS = 40
@@ -51,6 +51,8 @@ class Cell(NamedTuple):
             values[COLLECTED] = cell.loop.body.form
             # Version 0.10 has also saved runs of `--map 'x in xs'`, whose rows have no writes.
             values["-o"] = cell.wanted, "with writes"
+        if orders := cell.variables.get(SET_ORDERS):
+            values[SET_ORDERS + IF_ANY] = [order for _members, order in orders.values()]
         is_cached = cell.rules and cell.rules.cache
         if is_cached:
             # A background cell returns neither settings nor random states, so its results cannot replace the others.

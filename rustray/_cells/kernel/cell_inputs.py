@@ -14,6 +14,7 @@ from rustray._cells.code.cell_source import CellCode
 from rustray._cells.code.set_orders import orders_in
 from rustray._cells.kernel.arrival import fetch_needed, user_variables
 from rustray._cells.kernel.waiting import WaitingGroup, waiting_table
+from rustray._cells.variables.edits import figures_in
 from rustray._cells.variables.sharing import to_check
 from rustray._cells.workspaces.workspace import Prepared
 from rustray._integrations.autoreload import autoreloaded
@@ -57,11 +58,16 @@ def _aliases(shell: InteractiveShell, cell: CellInput) -> dict[str, object]:
     sent = {id(value) for value in cell.variables.values() if type(value) not in (*ATOMS, ModuleType)}
     searched = cell.variables | {waiting.names[0]: waiting.originals for waiting in cell.waiting}
     parts = {key for name, value in searched.items() for key in parts_of({name: value}, NEAR_PARTS)}
+    figures = set[int]().union(*map(figures_in, cell.variables.values()))
+
+    def is_part(value: object) -> bool:
+        return id(value) in parts or bool(figures and figures & figures_in(value))
+
     return {
         name: value
         for name, value in user_variables(shell).items()
         # An object may leave a part out of its pickle, such as a connection.
-        if id(value) in sent or (id(value) in parts and can_be_pickled(value))
+        if id(value) in sent or (is_part(value) and can_be_pickled(value))
     }
 
 

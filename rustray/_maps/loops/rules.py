@@ -90,6 +90,8 @@ class Rule(Enum):
     - If no iteration needs the changes of another, create the object in the body. Or add `--private NAME`, which leaves
       the notebook's object unchanged, and gives its generators other numbers in each iteration.
     - If a function adds results to an outside list, let it return them. Append them in the body.
+    - A local module must not count, collect or hand out ids either. It may fill a memo or load a model. If you do not
+      need its changes, add `--private MODULE`.
     - Epochs of `partial_fit` and steps of a simulation do need the earlier changes, so `--private` would give wrong
       values. Run a loop over your parameters in parallel, with these steps inside it.
 

@@ -10,7 +10,6 @@ import functools
 import pkgutil
 import sys
 from collections.abc import Callable
-from operator import methodcaller
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -59,15 +58,18 @@ def is_compiled_callable(kind: type) -> bool:
     return "__call__" in vars(kind) and not isinstance(vars(kind).get("__module__"), str)
 
 
+def own_reduction(value: object) -> Reduced:
+    """Return what plain pickle would use."""
+    reducer = copyreg.dispatch_table.get(type(value))
+    return value.__reduce_ex__(5) if reducer is None else reducer(value)
+
+
 def reduce_callable(function: Any) -> Reduced:
     """Reduce a function that may have no `__module__`, such as `scipy.special.erf`.
 
     pickle would search all modules for its name, and may find it in `__mp_main__`, which is the sender's notebook.
     """
-    if type(function) is FunctionType:
-        reduced = function.__qualname__
-    else:
-        reduced = copyreg.dispatch_table.get(type(function), methodcaller("__reduce_ex__", 5))(function)
+    reduced = function.__qualname__ if type(function) is FunctionType else own_reduction(function)
     if isinstance(reduced, str) and getattr(function, "__module__", None) is None:
         if module := module_with(function, reduced):
             return pkgutil.resolve_name, (f"{module}:{reduced}",)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from tests.support.notebook import Notebook
@@ -33,3 +35,155 @@ def test_a_list_in_the_order_of_a_set_is_refused(notebook: Notebook, magic: str)
 def test_a_set_with_the_same_order_is_allowed(notebook: Notebook) -> None:
     run(notebook, "pairs = {(1, 2), (3, 4)}\ndef firsts(k): return [k * a for a, _b in pairs]")
     assert run(notebook, "%%remote --map\nout = [firsts(k) for k in (1, 2)]\nout[0] == firsts(1)") == "True"
+
+
+TABLE = "df = pd.DataFrame({'a': [1, None]}); tables = {'t': df}"
+ROWS = "rows = [{'n': n} for n in range(10_000)]; "
+COUNTER = """
+class Run:
+    _count, _model, names = 0, None, []
+    def __init__(self):
+        Run._count += 1
+        self.names.append(Run._count)
+        if Run._model is None:
+            Run._model = __import__("threading").Lock()
+def start(): return type(Run()).__name__
+"""
+CHANGES = {
+    "a table": ("", TABLE, "df.dropna(inplace=True)\ndf['b'] = 2", "tables['t'].shape, tables['t'] is df"),
+    "in the background": ("-b", TABLE, "df['b'] = 2", "list(tables['t'])"),
+    "with the cache": ("--cache", TABLE, "df['c'] = 2", "list(tables['t'])"),
+    "with a hit of the cache": ("--cache", TABLE, "df['c'] = 2", "list(tables['t'])"),
+    "with -o": ("-o df", TABLE, "df.dropna(inplace=True)", "len(tables['t'])"),
+    "a bound method": ("", "log = []; add = log.append", "add(1)", "add(2), log"),
+    "a view of a graph": (
+        "",
+        "G = nx.path_graph(4); ends = G.subgraph([0, 3])",
+        "G.add_edge(0, 3)",
+        "ends.edges",
+    ),
+    "a class": ("", COUNTER, "start(), start()", "Run._count, Run.names"),
+    "a large list": ("", ROWS, "for row in rows: row['n'] += 1", "rows[5], row is rows[-1]"),
+    "a record of a large list": (
+        "",
+        ROWS + "one = rows[5]",
+        "for row in rows: row['n'] += 1",
+        "one, one is rows[5]",
+    ),
+    "a holder of a large list": ("", ROWS + "held = [rows]", "rows.reverse()", "held[0][0]"),
+    "a frozen defaultdict": ("", "held = [d := defaultdict(int)]", "d.default_factory = None", "held"),
+}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_a_cell_changes_the_objects_of_the_notebook(notebook: Notebook, name: str) -> None:
+    options, before, cell, shown = CHANGES[name]
+    values = []
+    for magic in "", f"%%remote {options}\n":
+        run(
+            notebook,
+            f"%reset -f\nimport networkx as nx, pandas as pd\nfrom collections import defaultdict\n{before}",
+        )
+        run(notebook, magic + cell)
+        if "-b" in magic:
+            run(notebook, "%rustray get")
+        values.append(run(notebook, shown))
+    assert values[0] == values[1]
+
+
+def test_a_holder_of_an_object_that_cannot_change_in_place_gets_an_error(notebook: Notebook) -> None:
+    run(notebook, "%reset -f\nitems = iter([1, 2, 3])\nclass Job: source = items")
+    error = error_of(notebook, "%%remote\nfirst = next(items)")
+    assert "`items` could not be changed in place, so `Job` did not get the change" in error
+    assert run(notebook, "first, list(items)") == "(1, [2, 3])"
+
+
+def test_a_second_background_cell_never_overwrites_the_object_of_the_first(notebook: Notebook) -> None:
+    run(notebook, "%reset -f\nmodel = {'fits': []}\nheld = [model]")
+    for name in "one", "two":
+        run(notebook, f"%%remote -b --name {name}\nmodel['fits'].append({name!r})")
+    run(notebook, "%rustray get one\nfirst = model")
+    run(notebook, "%rustray get two")
+    run(notebook, "%rustray get model")
+    assert run(notebook, "first['fits'], held[0] is first, model['fits']") == "(['one'], True, ['two'])"
+
+
+TOOLS = """
+import functools, itertools, threading
+import numpy as np
+failed, calls, histogram, ids, _ids = [], 0, np.zeros(2), itertools.count(), {}
+squares, _models, _model, scale, buffer, loads = {}, {}, None, 1, np.zeros(2), 0
+def fail(x): failed.append(x)
+def count(x):
+    global calls
+    calls = calls + 1
+def tally(x): histogram[x % 2] += 1
+def number(x): return next(ids)
+def encode(x): return _ids.setdefault(str(x), len(_ids))
+def square(x):
+    if x not in squares: squares[x] = x * x
+    return squares[x]
+def load(x): return _models.setdefault(x % 2, threading.Lock()).locked()
+def predict(x):
+    global _model, loads
+    if _model is None:
+        _model = threading.Lock()
+        loads += 1
+    return x
+def configure(x):
+    global scale
+    scale = x * 2
+    buffer[:] = scale
+    return float(buffer.sum())
+"""
+
+
+@pytest.fixture(scope="module")
+def tools(notebook: Notebook, tmp_path_factory: pytest.TempPathFactory) -> None:
+    folder = tmp_path_factory.mktemp("modules")
+    (folder / "collecting.py").write_text(TOOLS)
+    run(notebook, f"import sys\nsys.path.append({str(folder)!r})")
+
+
+@pytest.mark.usefixtures("tools")
+@pytest.mark.parametrize(
+    ("before", "function", "place"),
+    [
+        ("", "fail", "failed"),
+        ("", "count", "calls"),
+        ("", "tally", "histogram"),
+        ("", "number", "ids"),
+        ("", "encode", "_ids"),
+        ("__import__('collecting').failed = []", "fail", "failed"),
+    ],
+)
+def test_a_loop_must_not_collect_in_a_module(
+    notebook: Notebook, before: str, function: str, place: str
+) -> None:
+    run(notebook, f"%reset -f\nfrom collecting import {function}\n{before}")
+    loop = f"\nout = [{function}(x) for x in range(12)]"
+    error = error_of(notebook, "%%remote --map" + loop)
+    assert f"`collecting.{place}`" in error and "--private collecting" in error
+    assert not error_of(notebook, "%%remote --map --private collecting" + loop)
+
+
+@pytest.mark.usefixtures("tools")
+@pytest.mark.parametrize("function", ["square", "load", "predict", "configure"])
+def test_a_module_may_have_memos_models_and_settings(notebook: Notebook, function: str) -> None:
+    run(notebook, f"%reset -f\nfrom collecting import {function}")
+    values = f"[{function}(x) for x in range(12)]"
+    assert run(notebook, f"%%remote --map\nout = {values}\nout") == run(notebook, values)
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(15), pytest.param(range(15, 300), marks=[pytest.mark.slow, pytest.mark.random])]
+)
+@pytest.mark.timeout(600)
+def test_random_programs_with_holders(notebook: Notebook, seeds: range, tmp_path: Path) -> None:
+    run(notebook, "%reset -f\nimport pathlib\nfrom tests.support.random_holders import compare")
+    for first in seeds[::15]:
+        run(
+            notebook,
+            f"counts = compare(get_ipython(), pathlib.Path({str(tmp_path)!r}), range({first}, {first + 15}))",
+        )
+        assert run(notebook, "counts['wrong'], counts['equal'] > 10") == "([], True)"

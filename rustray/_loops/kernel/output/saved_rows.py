@@ -13,7 +13,7 @@ from rustray._maps.loops.kind import loop_of
 from rustray._maps.records import Layout
 from rustray._maps.results import MapResults
 from rustray._maps.state import MISSING, MapState
-from rustray._values.changes import Change, DataChange
+from rustray._values.changes import Change, ClassChange, DataChange
 from rustray._values.links import Link, Linked, ReadCopies
 from rustray._values.overlaps import is_array
 
@@ -48,7 +48,7 @@ def _new_contents(change: Change) -> object:
     if isinstance(change, DataChange):
         is_readable = is_array(change.data) or is_table(change.data)
         return change.data if is_readable else change.target
-    if change.items is None:
+    if isinstance(change, ClassChange) or change.items is None:
         return change.attributes
     if change.keys is None:
         return change.items

@@ -201,6 +201,8 @@ def _read_layout(cls: type) -> InstanceLayout:
     for base in reversed(bases):
         if "__slots__" in vars(base):
             slots |= {name: slot for name, slot in vars(base).items() if type(slot) is MemberDescriptorType}
+    if issubclass(cls, defaultdict):
+        slots["default_factory"] = vars(defaultdict)["default_factory"]
     descriptors = (vars(base).get("__dict__") for base in cls.__mro__)
     is_compiled = any(
         base.__flags__ & _COMPILED_CLASS or type(vars(base).get("__new__")) is BuiltinFunctionType

@@ -35,6 +35,8 @@ GENERATOR = "the random generator in "
 """The beginning of the part for the seed of a generator."""
 COLLECTED = "the set of collected variables"
 """The part for what the rows of a loop contain. The usual repair changes it: `except: failed.append(x)`."""
+IF_ANY = "\nif any"
+"""The end of a part that most runs lack, and that version 0.12 has not sent. Without it, values may differ."""
 MAX_TITLES = 8
 _WAS_IGNORED = "\nwas ignored"
 _IN = "\nmember of "
@@ -153,6 +155,7 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
     """
     parts = differing(ignore.applied_to(before), ignore.applied_to(now))
     parts += [part for part in ignore.applied_to(before) if part.endswith(_WAS_IGNORED) and part not in now]
+    parts += sorted(part for part in before.keys() ^ now.keys() if part.endswith(IF_ANY))
     if not parts:
         return SAME
     changes = []
@@ -162,6 +165,8 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
         new = now.get(part, b"")
         if part.endswith(_WAS_IGNORED):
             doubts.append(f"the earlier run has ignored {title_of(part)}")
+        elif part.endswith(IF_ANY) and not (old and new):
+            doubts.append(f"only one of the two runs has {title_of(part)}")
         elif part == COLLECTED:
             doubts.append(f"{COLLECTED} has changed, or the ordered lines need other values")
         elif NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):

@@ -13,6 +13,8 @@ import pytest
 
 from rustray._base.model.options import TaskOptions
 from rustray._maps.saved.writing.segments import addresses_of
+from rustray._runtime.fingerprints.files.verdicts import State
+from rustray._runtime.fingerprints.values.comparison import IF_ANY, compare_variables
 from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Subject, input_hash
 from rustray._storage.durable.runs import series_of, series_of_part
 from tests.unit.runtime.fingerprints.programs import run
@@ -56,6 +58,8 @@ GOLDEN = {
     "Phase.SOLID": "beb4b687 11822200 ef7cc878",
     "np.float32(0.5)": "e7eb95ad 05f4e1aa 9b6fb0b3",
     "np.arange(6.0).reshape(2, 3)": "8db98fcb 45ab737e 3a9c1480",
+    '__import__("itertools").count(3)': "cc2c237a ee8ac209 64a20053",
+    "collections.defaultdict(list, a=[1])": "c2b9ca9c d061fbb9 275d9cc1",
     "np.arange(100_000)": "d60177dc 2d606132 7ae97d3c",
 }
 """By the source of a value, its hash as a variable, as the input of a map, and as the input of a loop."""
@@ -76,6 +80,25 @@ def test_the_hashes_of_a_value_stay(source: str) -> None:
     if source.startswith("Config") and sys.version_info >= (3, 12):
         pytest.skip("each Python gives a dataclass other attributes, and these values are from 3.11")
     assert " ".join(hashes_of(source)) == GOLDEN[source]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("package", "source", "hashes"),
+    [
+        ("scipy.special", "special.erf", "a935823c 4e71ea23 a1fc879f"),
+        ("sympy", 'sympify("2*x + y**2 > 1")', "6cb27d0f ee194edd 1e1707ac"),
+        ("torch", "Generator().manual_seed(1)", "8746f459 d9fa7a3c b78195ba"),
+    ],
+)
+def test_the_hashes_of_libraries_stay(package: str, source: str, hashes: str) -> None:
+    pytest.importorskip(package)
+    assert " ".join(hashes_of(f'__import__("{package}").{source}')) == hashes
+
+
+def test_a_part_that_an_earlier_run_has_not_sent_puts_it_in_doubt() -> None:
+    verdict = compare_variables({}, {f"the order of a set{IF_ANY}": b"hash"})
+    assert verdict.state is State.IN_DOUBT and "the order of a set" in verdict.cause
 
 
 def test_the_folder_of_a_run_stays() -> None:

@@ -1,0 +1,144 @@
+"""In the worker of a cell: finds its changes of the notebook's classes and of local modules. Caches stay here."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Container, Iterator
+from itertools import chain
+from typing import Any
+
+from rustray._integrations.cloudpickle import by_identity, identity_of
+from rustray._pickling.serialization.hooks import OnArrival
+from rustray._pickling.serialization.local import origins
+from rustray._pickling.serialization.local.baseline import changed_states
+from rustray._pickling.serialization.local.edits import AttributeEdit, DeleteAttribute
+from rustray._pickling.serialization.local.nodes import Kind
+from rustray._pickling.serialization.local.own_changes import (
+    CACHE_NAME,
+    changes_since,
+    counts_its_keys,
+    is_loaded_lazily,
+    whole_scope,
+)
+from rustray._pickling.serialization.local.scopes import Path
+from rustray._pickling.serialization.pickler import can_be_pickled
+from rustray._values.changes import CannotPutBack, Change, ClassChange, ContentsChange, WatchedInput
+from rustray._values.inventory import Inventory, contents_of, objects_in
+from rustray._values.shared_data import (
+    SharedData,
+    data_in_class,
+    data_in_modules,
+    methods_of,
+    received_classes,
+)
+from rustray.stable import stable_name
+
+
+class OutsideWatch:
+    """The state at the start of a cell, whose code has the `named` names, and writes the `written` ones."""
+
+    def __init__(self, named: Collection[str], written: Collection[str]) -> None:
+        self._written = written
+        self._modules = changed_states()
+        self._classes = list(map(ClassChange.of, received_classes()))
+        of_classes = (data_in_class(before.target) for before in self._classes)
+        self._data: dict[str, tuple[SharedData, int]] = {}
+        self._watches: dict[str, WatchedInput] = {}
+        for data in chain(*of_classes, data_in_modules(named)):
+            is_dict = isinstance(data.value, dict)  # it may hand out ids
+            if is_dict or self._counts(data):
+                with contextlib.suppress(Exception):  # the class of a value may raise any error
+                    self._watches[data.key] = WatchedInput({data.key: data.value}, with_classes=False)
+                    self._data[data.key] = data, len(data.value) if isinstance(data.value, dict) else 0
+
+    def inventories(self) -> list[Inventory]:
+        """Return those of the data that is no cache, so that the notebook has the same objects."""
+        return [
+            self._watches[key].inventory for key, (data, _length) in self._data.items() if self._counts(data)
+        ]
+
+    def _counts(self, data: SharedData) -> bool:
+        return data.name in self._written or not data.is_cache
+
+    def changes(self) -> tuple[dict[str, list[Change]], set[str]]:
+        """Return the changes by their labels, such as "config.RATE", and the labels of those that cannot be sent."""
+        found: dict[str, list[Change]] = {}
+        lost = set()
+        for label, changes in chain(self._of_data(), self._of_classes(), self._of_modules()):
+            if can_be_pickled([change[1:] for change in changes]):
+                found.setdefault(label, []).extend(changes)
+            elif (name := label.rpartition(".")[2]) in self._written or not name.startswith("_"):
+                lost.add(label)
+        return found, lost
+
+    def _of_data(self) -> Iterator[tuple[str, list[Change]]]:
+        for key, (data, length) in self._data.copy().items():
+            value: Any = data.value
+            if self._counts(data) or counts_its_keys(value, length):
+                try:
+                    changes: list[Change] = list(self._watches[key].difference().changes)
+                except CannotPutBack:
+                    changes = [_assignment(data.owner, data.name, value)]
+                    del self._data[key]  # the copy must not become a link
+                if changes:
+                    yield data.label, changes
+
+    def _of_classes(self) -> Iterator[tuple[str, list[Change]]]:
+        for change in filter(None, map(ClassChange.since, self._classes)):
+            cls = change.target
+            for name in change.removed:
+                yield f"{cls.__name__}.{name}", [ClassChange(cls, {}, [name])]
+            for name, value in change.attributes.items():
+                is_loaded = type(value) not in (int, float) and is_loaded_lazily(
+                    name, methods_of(cls), change.attributes
+                )
+                if name in self._written or not (is_loaded or CACHE_NAME.search(name)):
+                    yield f"{cls.__name__}.{name}", [_assignment(cls, name, value)]
+
+    def _of_modules(self) -> Iterator[tuple[str, list[Change]]]:
+        containers = set()
+        for node, place, edit, is_cache, *_rest in changes_since(self._modules):
+            if is_cache and place.names[-1] not in self._written:
+                continue
+            if isinstance(edit, DeleteAttribute):
+                yield (
+                    str(place),
+                    [_assignment(node.value, edit.key, None)._replace(attributes={}, removed=[edit.key])],
+                )
+            elif isinstance(edit, AttributeEdit):
+                yield str(place), [_assignment(node.value, edit.key, edit.value)]
+            elif node not in containers:
+                containers.add(node)
+                keys, items, _attributes = contents_of(node.value)
+                yield str(place), [ContentsChange(node.value, keys, items, {}, (), None)]
+
+
+def _assignment(owner: object, name: str, value: object) -> ClassChange | ContentsChange:
+    if issubclass(type(owner), type):
+        return ClassChange(owner, {name: value})
+    return ContentsChange(owner, None, None, {name: value}, (), None)
+
+
+def links_to_definitions(changes: Collection[Change], old: Container[int]) -> dict[int, object]:
+    """Return what a pickle of these changes must have in place of their classes, and of the objects of imports.
+
+    The pickle of a class would also have the model that it has loaded.
+    """
+    objects = objects_in(chain(*changes), known=old)
+    links: dict[int, object] = {
+        id(node.value): OnArrival(_imported, whole_scope().path_of(node))
+        for node in map(origins.nodes.get, objects)
+        if node and node.kind is Kind.OBJECT and node in whole_scope().parents
+    }
+    classes = (cls for cls in received_classes() if id(cls) in objects)
+    return links | {id(cls): OnArrival(_own_class, identity_of(cls)) for cls in classes}
+
+
+@stable_name("own_class")
+def _own_class(identity: str) -> object:
+    return by_identity[identity]
+
+
+@stable_name("imported_object")
+def _imported(path: Path) -> object:
+    return path.resolve().value
