@@ -55,6 +55,12 @@ def track(identity: str, value: T) -> T:
     return cloudpickle._lookup_class_or_track(identity, value)
 
 
+def add_identity(identity: str, cls: type) -> None:
+    """Let a class arrive under a further identity, and send it with that identity from now on."""
+    by_identity[identity] = cls
+    cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = identity
+
+
 # -- functions -----------------------------------------------------------------------------------------------
 
 

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import logging
 
-from rustray._base.errors import ActorAlreadyExistsError, InfeasibleError, RustRayError, error_packing
+from rustray._base.errors import (
+    ActorAlreadyExistsError,
+    ActorDiedError,
+    InfeasibleError,
+    RustRayError,
+    error_packing,
+)
 from rustray._base.model import ids
 from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.wire import disk_format
 from rustray._base.wire.codec import from_plain, to_plain
-from rustray._base.wire.messages import client_node, node_head
-from rustray._base.wire.messages.queries import FoundActor
+from rustray._base.wire.messages import Dispatcher, client_node, node_head
+from rustray._base.wire.messages.queries import DescribeActor, FoundActor, ReplaceActorCode
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._base.wire.messages.tasks import RunTasks
 from rustray._cluster.head import commands, records
@@ -148,6 +154,31 @@ class ActorRegistry(HeadPart):
         self.fail(actor, f"it cannot be placed: {text}", restart=False)
 
     # -- life ------------------------------------------------------------------------------------------
+
+    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
+        handlers.on(ReplaceActorCode, self._replace_code)
+        handlers.on(DescribeActor, self._describe)
+
+    def _describe(self, query: DescribeActor, answer: Responder) -> None:
+        answer(self.specs[query.actor]["handle"] if query.actor in self.specs else None)
+
+    def _replace_code(self, query: ReplaceActorCode, answer: Responder) -> None:
+        if query.actor not in self.specs:
+            raise ActorDiedError("The actor has died during its edit.")
+        spec = self.specs[query.actor] | {
+            "code": query.code,
+            "arguments": query.arguments,
+            "handle": query.handle,
+        }
+
+        def replaced(result: Result) -> None:
+            if "error" in result:
+                raise refusal(f"The new code of actor {spec['name']} cannot be stored", result)
+            self.specs[query.actor] = spec
+            answer(None)
+
+        command = commands.replace_actor_spec(query.actor, disk_format.encode(to_plain(spec)))
+        self._commits.submit(command, replaced, retry_on=("busy",))
 
     def on_actor_ready(self, message: node_head.ActorReady, node: str) -> None:
         actor, worker, incarnation = message.process

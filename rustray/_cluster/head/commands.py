@@ -352,6 +352,17 @@ def actor_arguments(state: ClusterState, actor: bytes, arguments: bytes) -> Resu
     return {}
 
 
+@command()
+def replace_actor_spec(state: ClusterState, actor: bytes, spec: bytes) -> Result:
+    """The actor has taken new code. `spec` includes the arguments of the constructor."""
+    record = state.actors.get(actor)
+    if record is None or record.state == records.DEAD:
+        raise CommandRefused("unknown_actor", f"there is no living actor {actor.hex()}")
+    record.spec = spec
+    record.arguments = b""
+    return {}
+
+
 @command(upkeep=1 / 4)
 def actor_alive(
     state: ClusterState, actor: bytes, incarnation: int, node: str, worker: ClientNumber, pid: int

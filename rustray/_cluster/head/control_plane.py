@@ -144,7 +144,7 @@ class Head:
         self._versions = VersionQueries(shared, named, durable)
         self.queries = Queries(shared, log, classes, actors, metrics, run_times)
         runs = Runs(shared, metrics.runs, actors, remote.errors)
-        for part in (groups, remote, self._versions, named, durable, runs, launches):
+        for part in (actors, groups, remote, self._versions, named, durable, runs, launches):
             part.add_queries(self.queries.handlers)
 
         self.idle_stop = IdleStop(shared, idle_s)

@@ -42,10 +42,14 @@ class SharedGlobals:
 
 
 class Receiver(NamedTuple):
-    """The global variables of arriving functions. These cannot assign the `kept` names. None stands for all names."""
+    """The global variables of arriving functions. These cannot assign the `kept` names. None stands for all names.
+
+    If there is a dict `brought`, it gets the variables of the functions, and `space` does not change.
+    """
 
     space: dict[str, Any]
     kept: Container[str] | None = None
+    brought: dict[str, Any] | None = None
 
 
 _receiver: ContextVar[Receiver | None] = ContextVar("receiver", default=None)
@@ -78,4 +82,5 @@ def fill_function(
     function.__globals__["__builtins__"] = builtins  # cloudpickle has replaced the module by its dict
     receiver = _receiver.get()
     if receiver is not None and receiver.kept is not None:
-        receiver.space.update({name: value for name, value in brought.items() if name not in receiver.kept})
+        target = receiver.space if receiver.brought is None else receiver.brought
+        target.update({name: value for name, value in brought.items() if name not in receiver.kept})

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol
 
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.options import MethodOptions
+from rustray._base.wire.messages.specs import HandleSpec
 from rustray._pickling import serialization
 from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.objects import ObjectTable
@@ -137,6 +138,10 @@ class Method(NamedTuple):
     def retried_exceptions(self) -> RetryOn:
         chosen = self.retry_exceptions
         return tuple(pickle.loads(bytes.fromhex(chosen))) if isinstance(chosen, str) else chosen
+
+
+def methods_of(handle: HandleSpec) -> dict[str, Method]:
+    return {name: Method(**fields) for name, fields in handle["methods"].items()}
 
 
 _KINDS = (

@@ -40,7 +40,13 @@ from rustray._base.wire.messages.tasks import (
 from rustray._base.wire.page import LeasePage
 from rustray._pickling.serialization import serialize
 from rustray._runtime.client import clock, losses
-from rustray._runtime.client.actor_target import ActorTarget, KeepAlive, Method, call_name, group_of
+from rustray._runtime.client.actor_target import (
+    ActorTarget,
+    KeepAlive,
+    call_name,
+    group_of,
+    methods_of,
+)
 from rustray._runtime.client.borrowing import Sharing
 from rustray._runtime.client.objects import ObjectTable
 from rustray._runtime.client.reactor import Reactor
@@ -104,7 +110,7 @@ class ActorChannel:
         self.concurrent: bool = handle["concurrent"]
         self._out_of_order: bool = handle["out_of_order"]
         self.limits: dict[str, int] = handle["limits"]
-        self.methods = {name: Method(**fields) for name, fields in handle["methods"].items()}
+        self.methods = methods_of(handle)
         self.queue: deque[Task] = deque()
         self.incomplete: dict[int, Task] = {}
         self.in_flight: dict[int, Task] = {}

@@ -29,6 +29,7 @@ from rustray._runtime.client.snapshots import ReceivedCode
 from rustray._runtime.client.tasks import first_error, includes_error, results_of
 from rustray._runtime.worker import local_modules
 from rustray._runtime.worker.channel import ResultSender, Submitter, running
+from rustray._runtime.worker.edits import Edits
 from rustray._runtime.worker.executor import ArgumentLost, Exit, TaskExecutor, arguments_text, cancellation
 from rustray._runtime.worker.failures import kept_failures
 from rustray._runtime.worker.output import TaskOutput
@@ -145,6 +146,7 @@ class ActorHost:
         self.spec = spec
         self.name: str = spec["name"]
         self.instance: Any = None
+        self.edits: Edits | None = None  # only if a `%%actor` cell with a name has created it
         self.background = Running(owner, 0, self.name)
         self.phase = ActorPhase.SERVING
         self.context = contextvars.Context()
@@ -215,6 +217,8 @@ class ActorHost:
         if isinstance(cls, ReceivedCode):
             cls = cls.for_actor()
             if copies.is_actor():  # a Dask worker shares its classes and modules with other tasks
+                if self.spec["handle"].get("edition"):
+                    self.edits = Edits(cls)
                 restore_class_name(cls)
         positional, kwargs = self.executor.arguments(pickle.loads(self.spec["arguments"]), lent)
         if not self.spec["asynchronous"]:
@@ -240,6 +244,8 @@ class ActorHost:
 
     def find(self, call: Call) -> Callable[..., object]:
         """Return the function that a call runs. Raises TaskCancelledError if the call was cancelled before."""
+        if self.edits is not None and self.edits.pending and (task := running.get()) is not None:
+            self.edits.before_call(task)
         if pause.current is not None:
             pause.before_call()
         if self.executor.session.hooks.cancelled_calls and (task := running.get()) is not None:

@@ -357,7 +357,10 @@ def test_an_edited_cell_does_not_break_background_work(
     gate.wait_for_waiters()
     shown = notebook.run(MODEL.format(option, 2))
     has_room = option == "--num-cpus 1"
-    assert not shown.text["stdout"] and ("is still used by sweep" in shown.text["stderr"]) != has_room
+    assert (
+        "Stopped" not in shown.text["stdout"]
+        and ("is still used by sweep" in shown.text["stderr"]) != has_room
+    )
     gate.open()
     assert not notebook.run("%rustray get").error
     notebook.wait_until(lambda: notebook.run("rustray.runs('sweep')[0].state").value == "'done'")

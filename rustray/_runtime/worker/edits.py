@@ -1,0 +1,116 @@
+"""Gives a running actor the code of its edited `%%actor` cell. `_ui/notebook/cells/actor_edits.py` sends it.
+
+An edit has two steps. The first loads and checks the code beside the running call, and changes nothing. The second
+switches to it between two calls, and cannot fail.
+
+The actor keeps its classes and its dict of global variables, and only their contents change. So its objects remain
+instances of their classes, and its threads still share their variables with the new methods.
+"""
+
+from __future__ import annotations
+
+import builtins
+import gc
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from types import FunctionType
+
+from rustray._base.errors import OptionError
+from rustray._base.model.ids import ClientNumber
+from rustray._base.wire.messages.queries import EditActor
+from rustray._pickling import serialization
+from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.bindings import Bindings, Variable, is_code
+from rustray._pickling.serialization.changes import value_hash
+from rustray._pickling.serialization.shared_globals import Receiver, receiving
+from rustray._runtime.api.actors import restore_class_name
+from rustray._runtime.client.records import Running
+from rustray._runtime.client.session import current
+
+
+def _functions_of(cls: type) -> list[FunctionType]:
+    """Return the functions of the notebook that a class can reach."""
+    bindings = Bindings(enters_modules=False)
+    bindings.add(cls)
+    functions = (code for code in bindings.code.values() if type(code) is FunctionType)
+    return [function for function in functions if function.__globals__.get("__name__") == "__main__"]
+
+
+class Edits:
+    """The edits of one actor. Create it before the constructor runs, because it notes the variables as they arrived."""
+
+    def __init__(self, cls: type) -> None:
+        self._cls = cls
+        spaces = (function.__globals__ for function in _functions_of(cls))
+        self._space = next(spaces, {"__name__": "__main__", "__builtins__": builtins})
+        self._arrived = self._hashes()
+        self._lock = threading.Lock()
+        self._loading = threading.Lock()
+        self.pending = deque[tuple[dict[ClientNumber, int], Callable[[], None]]]()
+        """Each switch, with the last call of each caller that still gets the old code."""
+
+    def _variables(self) -> Iterator[Variable]:
+        """Yield the global variables, and the attributes of the notebook's classes that are not methods."""
+        for name, value in self._space.copy().items():
+            if name != "__builtins__":
+                yield Variable(self._space, name, value)
+        for cls in classes.received_classes():
+            for name, value in vars(cls).copy().items():
+                if not (name.startswith("__") or is_code(value) or hasattr(value, "__wrapped__")):
+                    yield Variable(cls, name, value)
+
+    def _hashes(self) -> dict[tuple[int, str | int], bytes | None]:
+        return {(id(one.owner), one.key): value_hash(one.value) for one in self._variables()}
+
+    def load(self, edit: EditActor, queued: Iterable[tuple[ClientNumber, int]]) -> None:
+        """Load an edit, and let the head keep it for restarts. The `queued` calls come before it."""
+        with self._loading:
+            earlier = [code for code in gc.get_referrers(self._space) if type(code) is FunctionType]
+            variables: dict[str, object] = {}
+            try:
+                with receiving(Receiver(self._space, (), variables)), classes.editing() as update_classes:
+                    serialization.deserialize(edit.restart.code).for_edit()
+            except Exception as error:
+                raise OptionError(str(error) if type(error) is OptionError else repr(error)) from None
+            current().requests.query(edit.restart)
+            last_calls = dict(sorted([*queued, (edit.editor, edit.last_call)]))
+            self.pending.append((last_calls, lambda: self._switch(variables, update_classes, earlier)))
+
+    def before_call(self, task: Running) -> None:
+        with self._lock:
+            while self.pending and task.number > self.pending[0][0].get(task.channel.client, -1):
+                self.pending[0][1]()
+                self.pending.popleft()  # only now may the calls in other threads pass
+
+    def _switch(
+        self, variables: dict[str, object], update_classes: Callable[[], None], earlier: list[FunctionType]
+    ) -> None:
+        before = {(id(one.owner), one.key): one for one in self._variables()}
+        hashes = self._hashes()
+        changed = {key for key, digest in hashes.items() if digest != self._arrived.get(key, b"")}
+        self._space.update(
+            {name: new for name, new in variables.items() if (id(self._space), name) not in changed}
+        )
+        update_classes()
+        self._arrived = {key: digest for key, digest in self._hashes().items() if key not in changed}
+        for key, variable in before.items():
+            # An equal value also stays, because an attribute of the actor may be the same object.
+            is_equal = self._arrived.get(key, b"") == hashes[key]
+            if is_equal or (key in changed and variable.owner is not self._space):
+                variable.write(variable.value)
+        restore_class_name(self._cls)
+        _update_stored(earlier, _functions_of(self._cls))
+
+
+def _update_stored(earlier: list[FunctionType], functions: list[FunctionType]) -> None:
+    """Give old functions the new code. The actor may have stored them, as in `self.handlers = {"add": self.add}`."""
+    by_name: dict[object, list[FunctionType]] = {}
+    for function in functions:
+        by_name.setdefault((function.__qualname__, function.__code__.co_qualname), []).append(function)
+    for old in set(earlier).difference(functions):
+        match by_name.get((old.__qualname__, old.__code__.co_qualname)):
+            case [new] if new.__code__.co_freevars == old.__code__.co_freevars and new.__name__ != "<lambda>":
+                old.__code__ = new.__code__
+                old.__defaults__ = new.__defaults__
+                old.__kwdefaults__ = new.__kwdefaults__
