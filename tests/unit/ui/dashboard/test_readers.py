@@ -176,6 +176,18 @@ def test_tasks_are_counted_once_if_worker_and_owner_report_at_different_times() 
     assert row(progress, 16.0 + 2 * PAUSE_S).total == 10
 
 
+@pytest.mark.parametrize(
+    ("finished", "ahead", "lost"), [(50, 0, 50), (53, 3, 47), (48, -2, 52), (100, 50, 0)]
+)
+def test_the_lost_tasks_complete_the_total(finished: int, ahead: int, lost: int) -> None:
+    """The owner's last report had 50 unfinished tasks. Its workers have reported `ahead` runs more than it has."""
+    progress = Progress()
+    progress.add([function("f", finished=40, running=2, waiting=58)], 10.0)
+    progress.add([function("f", finished=finished, ahead=ahead, lost=50)], 11.0)
+    found = row(progress, 11.0)
+    assert (found.done, found.lost, found.total, found.active) == (finished, lost, 100, False)
+
+
 def test_progress_restarts_after_a_pause() -> None:
     progress = Progress()
     progress.add([function("f", finished=50, failed=2, last=10.0)], 10.0)
