@@ -122,6 +122,8 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
     }
   });
 
+  // A double click must not run the cell twice.
+  const connecting = new Set<string>();
   const connectNotebook = async (ask: () => Promise<string | null>): Promise<void> => {
     const panel = notebooks.currentWidget;
     if (panel === null) {
@@ -131,9 +133,10 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
     }
     clusters.report('');
     const cluster = await ask();
-    if (cluster !== null) {
+    if (cluster !== null && !connecting.has(panel.id)) {
       shell.activateById(panel.id);
-      await connect(panel, cluster);
+      connecting.add(panel.id);
+      await connect(panel, cluster).finally(() => connecting.delete(panel.id));
     }
   };
 

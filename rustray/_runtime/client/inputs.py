@@ -143,7 +143,7 @@ def first_calls(task: Task) -> Sequence[FirstCall]:
         if inherited := _inherited_calls(task):
             return inherited
         positions = [position for position, _entry in task.deps]
-    is_small = task.weight <= MAX_PICKLE
+    is_small = task.weight < 1024 * (1 + len(task.deps))  # each reference weighs 1024 bytes
     return ((task.target.name_of(task), task.args if is_small else Stored(b""), positions),)
 
 

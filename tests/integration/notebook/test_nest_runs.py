@@ -14,6 +14,7 @@ import pytest
 
 import rustray
 from rustray._base.model.previews import Preview
+from rustray._ui.dashboard.runs import short_line
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.notebook import OPEN, PATIENT, Notebook
 
@@ -146,6 +147,7 @@ def test_the_run_is_lost_with_its_kernel(notebook: Notebook, gate: Gate, line: s
     eventually(lambda: only_run(name).state == "lost")
     run = only_run(name)
     assert (run.done, run.total, len(run.results)) == (8, None, 8)
+    assert short_line(run._view.run) == "lost, 8 done"
     assert "again with --resume" in run._view.next_step and "%rustray get" not in repr(run._view)
     prepare(notebook)
     notebook.make_gate(gate.path)

@@ -246,7 +246,8 @@ class CellCard(MapCard):
         lines = "".join(
             f"<div><small>{sentence_html(line)}</small></div>" for line in self._execution_lines()
         )
-        return lines + super()._bar()
+        looks_complete = self.state.is_success and self._outcome not in (None, "done")
+        return lines if looks_complete else lines + super()._bar()
 
     def __repr__(self) -> str:
         title, *rest = super().__repr__().split("\n")

@@ -155,7 +155,8 @@ def _name_earlier_runs(session: Session, notebook: str, *, is_ssh: bool) -> None
         saved = client.in_store(find_saved, timeout=ANSWER_S)
     for waiting in saved:
         if not waiting.is_received:
-            runs[waiting.run.id] = f"{waiting.run.name} ({waiting.run.state})"
+            run = waiting.run  # an execution may be done, but its cell has ended with the kernel
+            runs[run.id] = f"{run.name} ({'lost' if run.part.cell else run.state})"
     if runs:
         print(f"Runs of an earlier kernel: {', '.join(runs.values())}. To get their results: %rustray attach")
 
