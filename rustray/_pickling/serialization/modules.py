@@ -139,6 +139,8 @@ class LocalModule:
         Whether the baseline may differ from a new import. `local.fresh_import` then corrects it.
     is_late
         Whether a task has imported it on top of the driver's edits.
+    has_own_floats
+        Whether another import would give other floats: see `local.random_imports`.
     """
 
     name: str
@@ -151,6 +153,7 @@ class LocalModule:
     has_baseline: bool = False
     is_in_doubt: bool = False
     is_late: bool = False
+    has_own_floats: bool = False
 
     @property
     def is_plain(self) -> bool:

@@ -101,6 +101,23 @@ def test_other_constants_stay_and_are_named_once(load: Load, capsys: pytest.Capt
     assert f": `{module.__name__}.RUN`, `{module.__name__}.PARAMS`. If" in printed
 
 
+@pytest.mark.parametrize("source", ["numpy.random", "numpy.random.default_rng()"])
+def test_workers_use_the_numbers_that_the_import_has_drawn(load: Load, source: str) -> None:
+    module = load(
+        textwrap.dedent(f"""
+        import numpy, os, time
+        rng = {source}
+        SMALL, LARGE, SCALE, STARTED = rng.random(3), rng.random(50_000), rng.random(), time.time()
+        LAYERS = {{"bias": rng.random(), "order": rng.permutation(9).tolist(), "pair": (rng.random(), 1)}}
+        NORM, PID = LARGE.sum(), os.getpid()
+
+        def read(x, weights=SMALL):
+            return (weights.sum(), LARGE.sum(), SCALE, STARTED, LAYERS, NORM), PID == os.getpid()
+    """)
+    )
+    assert all(row == module.read(0) for row in everywhere(module.read))
+
+
 def test_an_edited_array_keeps_its_views_and_pointers(load: Load) -> None:
     module = load(
         textwrap.dedent("""

@@ -16,7 +16,10 @@ from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import AttributeEdit, Edit, difference
 from rustray._pickling.serialization.local.labels import PathStep, Via, label_of, members, named_parts
 from rustray._pickling.serialization.local.nodes import Kind, ObjectNode, ObjectState, is_internal
+from rustray._pickling.serialization.local.random_imports import floats_in
 from rustray.stable import stable_name
+
+_WITH_DATA = Kind.MODULE, Kind.CLASS, Kind.OBJECT
 
 
 @stable_name("ObjectPath")
@@ -205,6 +208,9 @@ class Scope:
                 stale.append(node)
         stale += self.unique
         replaced = set()
+        for node, floats in self._own_floats.items():
+            replaced.update(map(id, floats))
+            states.setdefault(node, node.state)
         for node in stale:  # the list grows during the loop
             if id(node.value) in replaced or self.belongs_to_library(node):
                 continue
@@ -272,6 +278,14 @@ class Scope:
     def unique(self) -> list[ObjectNode]:
         """The objects that another import creates differently, such as actor handles. A worker needs copies."""
         return [node for node in self.parents if node.is_unique]
+
+    @functools.cached_property
+    def _own_floats(self) -> dict[ObjectNode, list[object]]:
+        """The floats that another import gives differently, by the objects that can be edited to have them."""
+        names = {local.name for local in self.modules if local.has_own_floats}
+        nodes = (node for node in self.parents if node.module in names and node.kind in _WITH_DATA)
+        editable = (node for node in nodes if not (node.is_immutable or self.belongs_to_library(node)))
+        return {node: floats for node in editable if (floats := floats_in(node))}
 
     @functools.cached_property
     def _holders(self) -> dict[ObjectNode, list[ObjectNode]]:
