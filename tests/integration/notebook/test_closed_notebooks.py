@@ -161,18 +161,19 @@ def test_a_shutdown_stops_background_work(tmp_path: Path) -> None:
         assert "ResumeError" in notebook.run(f"{magic}\nfor n in range(3): 'new'").kind
 
 
-def test_a_restart_interrupts_no_actor(tmp_path: Path) -> None:
+def test_a_restart_interrupts_and_loses_no_call_of_an_actor(tmp_path: Path) -> None:
     with closing(Notebook()) as notebook:
         notebook.run(OPEN)
         gate = notebook.make_gate(tmp_path / "gate")
         notebook.run("from rustray._integrations import ipykernel\nipykernel.RESTART_S = 60")
         notebook.run(
             "%%actor trainer --name trainer --detached\nclass Trainer:\n"
-            "    def train(self):\n        gate.wait()\n        self.loss = 0.5"
+            "    def train(self):\n        gate.wait()\n        self.loss = 0.5\n"
+            "    def save(self, data):\n        self.saved = self.loss, len(data)"
         )
-        notebook.start("rustray.get(trainer.train.remote())")
+        notebook.start("rustray.get([trainer.train.remote(), trainer.save.remote(bytes(500_000))])")
         gate.wait_for_waiters()
         notebook.restart()
         gate.open()
         shown = notebook.run(f"{OPEN}\nrustray.get(rustray.get_actor('trainer').__ray_call__.remote(vars))")
-        assert shown.value == "{'loss': 0.5}"
+        assert shown.value == "{'loss': 0.5, 'saved': (0.5, 500000)}"
