@@ -34,7 +34,7 @@ class HostedActors:
     _store: StoreService
     _head: Callable[[NodeToHead], None]
     hosted: dict[bytes, WorkerProcess] = field(default_factory=dict)
-    _unreferenced: dict[bytes, WorkerProcess] = field(default_factory=dict)
+    _unreferenced: list[WorkerProcess] = field(default_factory=list)
     """The actors without handles that still own tasks whose results other processes need."""
     _last_channel: int = -1
     """Number of the last connection to an actor. It is negative, because leases have positive numbers."""
@@ -163,7 +163,7 @@ class HostedActors:
         if worker is None:
             return
         if message.how == "when_idle":
-            self._unreferenced[message.actor] = worker
+            self._unreferenced.append(worker)
             self.tick()
         elif message.how == "terminate":
             self._pool.terminate(worker, ExitKind.ACTOR_KILLED, message.reason)
@@ -172,9 +172,9 @@ class HostedActors:
 
     def tick(self) -> None:
         """End the actors without handles, unless other processes wait for their tasks."""
-        for actor, worker in list(self._unreferenced.items()):
+        for worker in list(self._unreferenced):
             if worker.exited or not self._store.ledger.is_awaited(worker.client):
-                del self._unreferenced[actor]
+                self._unreferenced.remove(worker)
                 self._clients.send(worker.client, client_node.ExitWhenIdle())
             elif not worker.blocked:  # these tasks may need its CPUs
                 self._leases.on_slot_lent(client_node.SlotLent(lent=True), worker.client)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import inspect
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar, Unpack, overload
 
 from rustray._base.errors import OptionError, RustRayError
@@ -560,7 +559,7 @@ def get_actor(name: str, namespace: str | None = None) -> ActorHandle:
     session = auto_init()
     name = option_checks.text("name", name)
     namespace = option_checks.text_or_none("namespace", namespace or None) or session.info["namespace"]
-    found = look_up(session, partial(session.requests.query, FindActor(name, namespace)))
+    found = look_up(session, lambda: session.requests.query(FindActor(name, namespace)))
     assert found is not None
     return ActorHandle.of(session, found._entry.id, found._handle, weak=True)
 

@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Callable, Container, Sequence
 from enum import Enum
 from functools import partial
-from itertools import takewhile
 
 from rustray._base import logs
 from rustray._base.errors import ActorDiedError, ActorUnavailableError, error_packing
@@ -64,6 +63,8 @@ from rustray._runtime.client.task_queue import BATCH, MAX_FRAME_BYTES
 from rustray._runtime.client.tasks import Tasks, is_retried_on
 
 MAX_IN_FLIGHT = 4096
+DEPOSIT_BYTES = 1 << 20
+"""The head keeps at most this much of one caller's calls for an actor that starts."""
 CONFIRM_S = 0.05
 """Seconds after which an actor without a confirmed hold is looked up again."""
 
@@ -212,8 +213,13 @@ class ActorChannel:
             self._deposit()
 
     def _deposit(self) -> None:
-        unfinished = (task for task in self.queue if not task.ended)
-        ready = list(takewhile(lambda task: task.state is QUEUED and not _objects_of(task), unfinished))
+        ready = []
+        size = 0
+        for task in self.unfinished():
+            size += task.weight
+            if task.state is not QUEUED or _objects_of(task) or size > DEPOSIT_BYTES:
+                break
+            ready.append(task)
         if ready != self.deposited:
             self.deposited = ready
             calls = RunTasks(list(map(self._call_of, ready)), self._actors.tasks.project.packed)

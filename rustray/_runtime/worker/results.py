@@ -45,7 +45,6 @@ class Results:
     _task: Running
     _returns: Returns
     _inline_limit: float = INLINE_LIMIT
-    _may_be_retried: bool = False
     _digest: bytes = b""  # see `Streamed.digest`
     count: int = 0  # the number of values that the task has yielded
     packed: list[Result] = field(default_factory=list)  # the yielded values that will be in the answer
@@ -83,8 +82,7 @@ class Results:
         self.count += 1
         if isinstance(returns, Streamed):
             packed = serialization.serialize(value, f"the result of {task.name}()")
-            if self._may_be_retried or position < returns.skip:
-                self._digest = _extended(self._digest, packed)
+            self._digest = _extended(self._digest, packed)
             if position < returns.skip:
                 return self.count == returns.skip and self._digest != returns.digest
             result = self._result(packed, ids.make_stream_id(self._channel.client, task.number, position))

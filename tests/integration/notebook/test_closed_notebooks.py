@@ -171,8 +171,11 @@ def test_a_restart_interrupts_and_loses_no_call_of_an_actor(tmp_path: Path) -> N
             "    def train(self):\n        gate.wait()\n        self.loss = 0.5\n"
             "    def save(self, data):\n        self.saved = self.loss, len(data)"
         )
-        notebook.start("rustray.get([trainer.train.remote(), trainer.save.remote(bytes(500_000))])")
-        gate.wait_for_waiters()
+        notebook.start(
+            "refs = [trainer.train.remote(), trainer.save.remote(bytes(500_000))]\n"
+            "tick(gate.path.with_suffix('.waited'))\nrustray.get(refs)"
+        )
+        gate.wait_for_waiters(2)
         notebook.restart()
         gate.open()
         shown = notebook.run(f"{OPEN}\nrustray.get(rustray.get_actor('trainer').__ray_call__.remote(vars))")
