@@ -8,6 +8,11 @@ import os
 BINDING_VARIABLES = frozenset(("OMP_PROC_BIND", "OMP_PLACES", "GOMP_CPU_AFFINITY", "KMP_AFFINITY"))
 
 
+def binds(name: str, value: str | None) -> bool:
+    """Return whether a variable binds threads. Workers ignore it, because all would choose the same first core."""
+    return name in BINDING_VARIABLES and value not in ("disabled", "none", "false")
+
+
 def allowed_cpus() -> set[int]:
     """Return the CPUs of this process, including all places of OpenMP. Only Linux has this information."""
     cpus = os.sched_getaffinity(0)

@@ -17,9 +17,17 @@ rustray_fail() {{
 }}
 # `set -e` would also apply inside the files that the setup reads, which are rarely written for it.
 rustray_depth=${{#BASH_SOURCE[@]}}
-trap 'rustray_status=$?; [ ${{#BASH_SOURCE[@]}} != $rustray_depth ] || rustray_fail $rustray_status' ERR"""
+rustray_check() {{
+    rustray_returned=
+    [ $2 = $rustray_depth ] || return 0
+    # Many a ~/.bashrc ends early with `[[ $- == *i* ]] || return`.
+    [[ $3 =~ ^(\\.|source)\\ .*(bashrc|profile) ]] && rustray_returned=1 || rustray_fail $1
+}}
+trap 'rustray_check $? ${{#BASH_SOURCE[@]}} "$BASH_COMMAND"' ERR"""
 AFTER_SETUP = """\
-(exit $?) || rustray_fail $?  # the trap ignores the first command of `a && b`
+# The trap ignores the first command of `a && b`.
+rustray_status=$?
+[ $rustray_status = 0 ] || [ -n "${rustray_returned-}" ] || rustray_fail $rustray_status
 trap - ERR
 set +eu"""
 
@@ -31,7 +39,7 @@ ask_times() {{
         [ -n "$times" ] && echo "$times" >>"${TIMES_VARIABLE}"
 }}
 ask_times || {{ sleep 2; ask_times; }}
-while
+(while  # in a subshell, so that `wait` in a setup does not wait for it
     end=${{times#* }}
     [[ $end = [A-Za-z]* ]] && left=$SECONDS || left=$((end - $(date +%s)))
     pause=$(((left < SECONDS ? left : SECONDS) / 2))
@@ -40,7 +48,7 @@ while
 do
     earlier=$times
     ask_times || times=$earlier
-done </dev/null >/dev/null 2>&1 &"""
+done </dev/null >/dev/null 2>&1 &)"""
 """Appends the start and the end of this job to a file: see `batch_jobs.times`. The job never waits for the loop."""
 
 ON_EACH_MACHINE = """\
@@ -49,21 +57,27 @@ on_each_machine() {
     set -- env ${SLURM_CPUS_PER_TASK:+SLURM_CPUS_PER_TASK=$SLURM_CPUS_PER_TASK} "$@"
     unset ${!SLURM_GPU*} ${!SLURM_CPUS_PER_*} ${!SLURM_NTASKS_PER_*} ${!SLURM_TRES_*} SLURM_GRES SLURM_EXACT \\
         SRUN_CPUS_PER_TASK SLURM_CLUSTERS
-    # A step gets all GPUs only if it requests their number for each machine. So each number needs its own step.
+    # A step gets all GPUs only if it requests their number for each machine. So machines are grouped by it.
     declare -A machines
     while read -r names _ _ resources; do
         # Slurm 22.05 refuses a type of GPU that the job has not named.
         gpus=$(echo "${resources#*=}" | sed 's/([^)]*)//g' | tr , '\\n' |
-            awk -F: '$1 == "gpu" { count += $NF } END { if (count) print "gpu:" count }')
+            awk -F: '$1 == "gpu" { count += $NF } END { if (count) print count }')
         machines[=$gpus]+=${names#*=},
     done < <(scontrol --details --oneliner show job $SLURM_JOB_ID | grep "^JobId=$SLURM_JOB_ID " |
         grep -o ' Nodes=[^ ]* CPU_IDs=[^ ]* Mem=[^ ]* GRES=[^ ]*')
     [ ${#machines[@]} -gt 0 ] || machines[=]=$SLURM_JOB_NODELIST
+    step() {
+        srun --ntasks-per-node=1 --whole --overlap --cpu-bind=none --kill-on-bad-exit=0 --wait=0 --mpi=none \\
+            --export=ALL "$@" <&0 &
+    }
     for key in "${!machines[@]}"; do
-        gpus=${key#=} names=${machines[$key]%,}
-        count=$(scontrol show hostnames "$names" | wc -l)
-        srun --nodelist="$names" --nodes=$count --ntasks=$count --ntasks-per-node=1 ${gpus:+--gres=$gpus} \\
-            --whole --overlap --cpu-bind=none --kill-on-bad-exit=0 --wait=0 --mpi=none --export=ALL "$@" <&0 &
+        gpus=${key#=} names=$(scontrol show hostnames "${machines[$key]%,}")
+        if [ ${#machines[@]} = 1 ]; then
+            step --nodes=$SLURM_JOB_NUM_NODES --ntasks=$SLURM_JOB_NUM_NODES ${gpus:+--gres=gpu:$gpus} "$@"
+        else  # Slurm 22.05 refuses a --gres above the job's mean, and --gpus is exact only for one machine
+            for name in $names; do step --nodelist=$name --nodes=1 --ntasks=1 ${gpus:+--gpus=$gpus} "$@"; done
+        fi
     done
     trap 'kill $(jobs -p)' TERM
     wait

@@ -1,7 +1,8 @@
 """Which GPUs of this node a lease gets. The scheduler only counts GPUs, and does not know their names.
 
 A program can choose devices with CUDA_VISIBLE_DEVICES. That limits its work on its own machine and on its SSH server.
-If the chosen devices are in use, the node gives the lease back, and the scheduler grants it again.
+The node reports their number: see `scheduler.concurrency`. If they are in use all the same, as by another program,
+the node gives the lease back, and the scheduler grants it again.
 """
 
 from __future__ import annotations
@@ -26,14 +27,14 @@ class GpuSlots:
     """Assigns GPUs to leases. Leases of less than one GPU share a device."""
 
     def __init__(self, count: int) -> None:
-        self._own = [*DEVICES, *range(len(DEVICES), count)][:count]
+        self._own = list[Device](DEVICES or range(count))[:count]
         self._free = defaultdict[Device, float](lambda: 1.0)
         self._taken: dict[int, list[tuple[Device, float]]] = {}
 
     def chosen(self, variables: Mapping[str, str | None]) -> list[Device]:
         """Return the devices to which these variables of a program limit it, or [] if they set no limit."""
         names = device_names(variables.get(VARIABLE))
-        if names == DEVICES:
+        if names == DEVICES:  # the scheduler's count is enough
             return []
         devices = [int(name) if name.isdecimal() and not DEVICES else name for name in names]
         own = [device for device in devices if device in self._own]

@@ -5,16 +5,20 @@ more, they take turns between tasks.
 
 A task that waits in `get` counts, because it may keep a connection open. But it may wait for another task of the same
 function. So if all tasks of the function wait, one more may start.
+
+The GPUs that a program has chosen are such a limit too, which its classes share. It applies only while no other node
+could run their tasks.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from math import inf
 
 from rustray._base.model.ids import ClientNumber
-from rustray._cluster.scheduler.events import DemandChanged, FunctionLimit
+from rustray._cluster.scheduler.events import DemandChanged, FunctionLimit, GpusChosen
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.records import Job, Lease, SchedulingClass
 from rustray._cluster.scheduler.victims import TURN_S
@@ -50,6 +54,12 @@ class FunctionLimits:
         wish.count = max(0, event.count)
         wish.near = event.near
 
+    def on_gpus_chosen(self, cls: SchedulingClass, event: GpusChosen) -> None:
+        if cls.limit is None and not cls.pinned:
+            cls.limit = FunctionLimit(event.devices, event.leases, is_of_gpus=True)
+            for demand in cls.demands.values():
+                self.on_demand(cls, cls.limit, DemandChanged(cls.key, demand.client, demand.wanted))
+
     def on_client_gone(self, client: ClientNumber) -> None:
         for wishes in self._wishes.values():
             for wish in wishes.values():
@@ -63,7 +73,9 @@ class FunctionLimits:
                 if job.classes.get(wish.cls.key) is not wish.cls or not (wish.count or wish.leases()):
                     del wishes[key]
             if wishes:
-                self._divide(list(wishes.values()), limit.leases)
+                has_others = self._ledger.nodes.launches or any(cls.shape.hosts > 1 for cls, _ in wishes)
+                leases = sys.maxsize if limit.is_of_gpus and has_others else limit.leases
+                self._divide(list(wishes.values()), leases)
             else:
                 del self._wishes[job, limit]
 

@@ -264,6 +264,10 @@ class Scheduler:
             if lease.node.host is not None:
                 self._report_infeasible(lease.demand)  # its placement group may have been removed
 
+    def _on_gpus_chosen(self, event: events.GpusChosen) -> None:
+        if (lease := self.ledger.leases.get(event.lease)) is not None:
+            self._limits.on_gpus_chosen(lease.demand.cls, event)
+
     def _on_lease_resumed(self, event: events.LeaseResumed) -> None:
         lease = self.ledger.leases.get(event.lease)
         if lease is not None:
@@ -314,6 +318,7 @@ _HANDLERS: dict[type, Callable[[Scheduler, Any], Demand | None]] = {
     events.LeaseBlocked: _on_lease(Ledger.block),
     events.LeaseUnblocked: _on_lease(Ledger.unblock),
     events.LeaseSuspended: _on_lease(Ledger.suspend),
+    events.GpusChosen: Scheduler._on_gpus_chosen,
     events.LeaseResumed: Scheduler._on_lease_resumed,
     events.OrdersLost: Scheduler._on_orders_lost,
     events.PlacementGroupAdded: lambda scheduler, event: scheduler._groups.add(event),

@@ -18,6 +18,7 @@ from rustray._base.wire.messages.client_node import MemoryLimited as MemoryLimit
 from rustray._base.wire.messages.client_node import Revoke as Revoke
 from rustray._base.wire.messages.node_head import ClientGone as ClientGone
 from rustray._base.wire.messages.node_head import Evict as Evict
+from rustray._base.wire.messages.node_head import GpusChosen as GpusChosen
 from rustray._base.wire.messages.node_head import Grant as Grant
 from rustray._base.wire.messages.node_head import LeaseBlocked as LeaseBlocked
 from rustray._base.wire.messages.node_head import LeaseResumed as LeaseResumed
@@ -184,6 +185,7 @@ class FunctionLimit(NamedTuple):
 
     function: bytes
     leases: int
+    is_of_gpus: bool = False  # see `concurrency`
 
 
 class ClassAdded(Struct, frozen=True):
@@ -311,6 +313,7 @@ Event = (
     | NodeRemoved
     | NodeDraining
     | TimeLeftChanged
+    | GpusChosen
     | NodeMemory
     | LaunchesReported
     | JobAdded

@@ -21,6 +21,7 @@ from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env import PreparedEnv, forget_shown_warnings
 from rustray._base.system.gpus import DEVICE_VARIABLES
+from rustray._base.system.openmp import binds
 from rustray._integrations.asyncio import forget_closed_loop
 from rustray._integrations.random_seeds import RandomSeeds
 from rustray._integrations.settings.task_settings import task_settings
@@ -83,7 +84,7 @@ class ProcessState:
         forget_shown_warnings()  # the last lease may have had other filters
         self._start.pass_on(process_context.changed_devices(changes))
         wanted = self._start.variables | {
-            name: text for name, text in changes.variables if name not in self._fixed
+            name: text for name, text in changes.variables if not (name in self._fixed or binds(name, text))
         }
         self._of_driver = wanted.copy()
         for name, variable in self._of_setup.items():

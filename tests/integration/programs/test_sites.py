@@ -49,6 +49,12 @@ def test_openmp_does_not_bind_all_workers_to_one_core(tmp_path: Path, first: str
     assert run(tmp_path, source, OMP_PROC_BIND="true") == run(tmp_path, source)
 
 
+@needs_gcc
+def test_a_binding_after_init_does_not_reach_workers(tmp_path: Path) -> None:
+    source = BOUND.format(first="rustray.init(); os.environ['OMP_PROC_BIND'] = 'true'")
+    assert run(tmp_path, source) == run(tmp_path, BOUND.format(first=""))
+
+
 @pytest.mark.slow
 def test_dask_gets_a_worker_for_each_usable_cpu(tmp_path: Path) -> None:
     pytest.importorskip("distributed")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +11,9 @@ import pytest
 
 import rustray
 from rustray._base.system.gpus import CUDA_VARIABLE, ROCR_VARIABLE
-from rustray.errors import ActorDiedError, InfeasibleError
+from rustray.errors import ActorDiedError, InfeasibleError, OptionError
+from rustray.util import placement_group
+from rustray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 from tests.support import Gate, eventually
 
 
@@ -82,6 +85,33 @@ def test_work_waits_for_its_chosen_gpu(server: str, tmp_path: Path, monkeypatch:
     assert rustray.get([first, third]) == ["3", "3"]
     rustray.kill(model)
     assert rustray.get(second) == "3"
+
+
+def test_functions_take_turns_and_leave_other_gpus_free(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    rustray.init(server)
+    monkeypatch.setenv(CUDA_VARIABLE, "3")
+    sweep = rustray.remote(num_cpus=0, num_gpus=1)(lambda: time.sleep(0.2))
+    refs = [sweep.remote() for _ in range(5000)]
+    rustray.get(refs[0])
+    eventually(lambda: rustray.available_resources().get("GPU") == 3)
+    assert rustray.get(sees.options(num_gpus=1).remote()) == "3"
+    assert not rustray.wait(refs[-1:], timeout=0)[0]
+
+
+def test_a_group_does_not_wait_for_itself(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    rustray.init(server)
+    monkeypatch.setenv(CUDA_VARIABLE, "3")
+    strategy = PlacementGroupSchedulingStrategy(placement_group([{"GPU": 1}] * 2))
+    first = Model.options(num_cpus=0, scheduling_strategy=strategy).remote()
+    assert rustray.get(first.sees.remote()) == "3"
+    with pytest.raises(ActorDiedError, match="needs 2 GPUs.* allows only 1"):
+        rustray.get(Model.options(num_cpus=0, scheduling_strategy=strategy).remote().sees.remote())
+
+
+def test_a_new_node_has_no_more_than_the_chosen_gpus(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(CUDA_VARIABLE, "3")
+    with pytest.raises(OptionError, match="more than CUDA_VISIBLE_DEVICES=3"):
+        rustray.init(num_gpus=3)
 
 
 @pytest.mark.parametrize("value", ["", "-1"])

@@ -249,6 +249,13 @@ class LeaseReturned(LeaseEvent):
     """A client returned a lease, or the worker of the lease died."""
 
 
+class GpusChosen(LeaseEvent):
+    """The program has chosen `devices` of this node, which are enough for only so many leases like this one."""
+
+    devices: bytes
+    leases: Count
+
+
 class LeaseBlocked(LeaseEvent):
     """The worker of a lease waits in `get`. Other workers can use its CPU, but not its GPUs and memory."""
 

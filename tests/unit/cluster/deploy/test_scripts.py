@@ -34,6 +34,9 @@ def bash(folder: Path, script: str, **programs: str) -> subprocess.CompletedProc
         (". ./careless", False),
         ("load() { false; true; }; load", False),
         ("set -eu", False),
+        (". ./bashrc", False),
+        (". ./bashrc\nexport A=1", False),
+        (". ./bashrc\nfalse\ntrue", True),
         ("false\ntrue", True),
         ("no-such-program; true", True),
         ("false && true", True),
@@ -43,32 +46,38 @@ def bash(folder: Path, script: str, **programs: str) -> subprocess.CompletedProc
 )
 def test_only_a_failed_setup_ends_the_script(tmp_path: Path, setup: str, fails: bool) -> None:
     script = "\n".join([*scripts.checked_setup(setup), "false", "echo node$UNSET"])
-    process = bash(tmp_path, script, careless="false\nexport A=1")
+    process = bash(tmp_path, script, careless="false\nexport A=1", bashrc="[[ $- == *i* ]] || return")
     assert (scripts.SETUP_FAILED in process.stderr, process.stdout) == (fails, "" if fails else "node\n")
 
 
 @pytest.mark.linux
 def test_a_job_asks_again_for_its_end(tmp_path: Path) -> None:
-    script = f"RUSTRAY_JOB_TIMES=times\n{scripts.FOLLOW_TIMES}\nwait"
+    script = f"RUSTRAY_JOB_TIMES=times\nexec 3>&1\n{scripts.FOLLOW_TIMES}"  # the output ends with the loop
     squeue = "echo >>calls; calls=$(wc -l <calls); [ $((calls % 2)) = 0 ] && echo 100 ${calls}00"
     bash(tmp_path, script, squeue=squeue, sleep="", timeout="[ $(wc -l <calls) = 5 ] || exit 124")
     assert (tmp_path / "times").read_text() == " \n100 200\n100 400\n"
 
 
 @pytest.mark.linux
-def test_machines_with_the_same_gpus_share_a_step(tmp_path: Path) -> None:
+def test_a_setup_does_not_wait_for_the_job_itself(tmp_path: Path) -> None:
+    script = f"RUSTRAY_JOB_TIMES=times\n{scripts.FOLLOW_TIMES}\njobs"
+    assert bash(tmp_path, script, squeue="echo 1 2", timeout="sleep 0.2").stdout == ""
+
+
+@pytest.mark.linux
+def test_each_machine_gets_its_own_number_of_gpus(tmp_path: Path) -> None:
     machines = {"a[1-2]": "gpu:a100:2(IDX:0,3),tmp:9(CNT:9)", "b": "gpu:a100:2(IDX:0-1)", "c": "gpu:1(IDX:0)"}
     details = "".join(f"  Nodes={names} CPU_IDs=0 Mem=0 GRES={gpus}" for names, gpus in machines.items())
     jobs = f"JobId=70 Nodes=other CPU_IDs=0 Mem=0 GRES=\nJobId=7 JOB_GRES=gpu:7 {details} MinCPUsNode=1"
     process = bash(
         tmp_path,
         f"export SLURM_GPUS_PER_TASK=1\n{scripts.ON_EACH_MACHINE}\non_each_machine node",
-        scontrol=f"case $3 in a*) seq 3;; c) seq 1;; *) echo '{jobs}';; esac",
-        srun='echo "$1 $2 $5$SLURM_GPUS_PER_TASK"',
+        scontrol=f"case $3 in a*) echo a1 a2 b;; c) echo c;; *) echo '{jobs}';; esac",
+        srun='echo "$9 ${12}$SLURM_GPUS_PER_TASK"',
     )
     assert sorted(process.stdout.splitlines()) == [
-        "--nodelist=a[1-2],b --nodes=3 --gres=gpu:2",
-        "--nodelist=c --nodes=1 --gres=gpu:1",
+        *(f"--nodelist={name} --gpus=2" for name in ("a1", "a2", "b")),
+        "--nodelist=c --gpus=1",
     ]
 
 
