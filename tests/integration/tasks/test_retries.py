@@ -26,6 +26,24 @@ class TestRetries:
         assert rustray.get(unlucky.remote(tmp_path / "runs")) == "done"
         assert ticks(tmp_path / "runs") == 3
 
+    def test_a_line_reports_the_first_retry_of_each_function(self, tmp_path, capsys):
+        def crash_twice(path):
+            if tick(path) < 3:
+                os.kill(os.getpid(), signal.SIGKILL)
+
+        def raise_once(path):
+            assert tick(path) > 1
+
+        rustray.map(crash_twice, [tmp_path / "map"])
+        rustray.get(rustray.remote(retry_exceptions=True)(raise_once).remote(tmp_path / "raised"))
+        with pytest.raises(rustray.exceptions.WorkerCrashedError):
+            rustray.get(rustray.remote(max_retries=0)(crash_twice).remote(tmp_path / "once"))
+        assert "The task runs again" not in capsys.readouterr().err
+        for name in "ab":
+            rustray.get(rustray.remote(crash_twice).remote(tmp_path / name))
+        (line,) = (line for line in capsys.readouterr().err.splitlines() if "runs again" in line)
+        assert "crash_twice() was killed by signal 9 (SIGKILL)" in line and line.endswith("max_retries=0.")
+
     @pytest.mark.parametrize("retries", [0, 1])
     def test_a_task_is_retried_max_retries_times(self, tmp_path, retries):
         @rustray.remote(max_retries=retries)
