@@ -224,10 +224,10 @@ def test_written_data_gets_one_note_after_the_notebook_has_changed_it(project: P
     assert project.run(read).text["stderr"].count("'!/parts/'") == 1
 
 
-def test_a_loop_counts_the_errors_that_it_has_caught(project: Project) -> None:
+def test_a_loop_fails_although_it_has_caught_the_error(project: Project) -> None:
     body = "try:\n        out.append(pd.read_csv('raw/scan.csv' if i else 'data/run_0.csv'))"
     loop = f"out = []\nfor i in range(4):\n    {body}\n    except Exception:\n        continue"
-    assert "3 iterations caught an error" in project.run(f"%%remote --map\n{loop}").card
+    assert "has caught this error" in project.notebook.run(f"%%remote --map\n{loop}").error
 
 
 def test_a_written_zarr_store_is_readable(project: Project) -> None:

@@ -72,7 +72,7 @@ def two_days(hosts: Hosts, name: str, *, is_remote: bool) -> list[object]:
             shown = notebook.run(
                 "%%remote --map\nfor path in [Path('../patients.csv')]:\n    print(path.exists())"
             )
-            assert shown.text["stderr"].count("'!/patients.csv'") == 1, shown
+            assert "cannot use" in shown.error, shown
             draws = notebook.run(SEEDED).value
             notebook.ok("%rustray stop")
     hosts.write(top / "data/2.txt", "20")

@@ -4,12 +4,13 @@
    A folder of the copy that is outside each synced root cannot be listed either.
 2. An absolute path into the driver's folder names another folder on this machine, or none. A task cannot write there,
    list a missing folder, or read a file that differs. Files that exist only on this machine are allowed.
-3. On Ray and Dask, most untracked files stay at home. So a task cannot read such a file, and the user's code cannot
-   test it. Libraries can, because many test a file before they replace it.
-4. A task cannot open an SQLite database that was not sent, because SQLite would create an empty one.
+3. The user's code cannot test a file that has stayed at home. Libraries can, because many test a file before they
+   replace it. On Ray and Dask, reading such a file raises the same error.
+4. A task cannot open an SQLite database that was not sent, because SQLite would create an empty one. Nor can it
+   append to a file that was not sent, except to a log, because the new rows would replace the user's rows.
 
-The errors are not OSErrors, because `glob` and `os.walk` would hide them. `except Exception` still does, so a map
-counts the elements that have caught one. Compiled libraries cause no audit events: see `unsent.py`.
+The errors are not OSErrors, because `glob` and `os.walk` would hide them. `except Exception` still does, so an
+element of a map that has caught one fails afterwards. Compiled libraries cause no audit events: see `unsent.py`.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from rustray._base.errors.task_error import is_own_file
 from rustray._base.runtime_env.listing import is_hidden
 from rustray._pickling.serialization.modules import is_installed
 from rustray._runtime.client.session import current
+from rustray._runtime.fingerprints.files.appended import is_log_handler
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.files import is_inside
@@ -110,8 +112,13 @@ class Guard:
         self.roots: Collection[str] = ()
         """The driver's synced folders."""
 
-    def refuse_unsent(self, event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
-        """Apply rule 3 to any event. A FileNotFoundError would not do, because code skips missing files."""
+    def refuse_unsent(
+        self, event: str, args: tuple[Any, ...], caller: FrameType | None, allowed: str = ""
+    ) -> None:
+        """Apply rule 3 to any event. A FileNotFoundError would not do, because code skips missing files.
+
+        A path with the note `allowed` is simply missing.
+        """
         if event in TEST_EVENTS:
             is_checked = _is_users_test(caller)
         else:
@@ -126,7 +133,7 @@ class Guard:
             is_known = self._copy.file(given) or self._copy.file(f"{given}/")
             if is_known and self._folder_of(given):
                 raise self._refusal(given, "does not exist")
-        elif note := self._note_of_missing(given):
+        elif (note := self._note_of_missing(given)) and note != allowed:
             raise self._unsent_error(given, note)
 
     def _unsent_error(self, path: str, note: str) -> RuntimeEnvSetupError:
@@ -154,6 +161,9 @@ class Guard:
                 if error := self._error_of_link(path):
                     raise error
             elif _keeps_content(args[2]):
+                adds_rows = args[2] & os.O_APPEND and not (path.endswith(".log") or is_log_handler(caller))
+                if adds_rows and (error := self._error_of_link(path)):
+                    raise error
                 self._copy.note_append(path)
             elif not args[2] & os.O_CREAT and is_users_frame(caller):
                 self._error_of_link(path)  # only to count it, because `open` raises FileNotFoundError itself

@@ -26,7 +26,7 @@ from rustray._cluster.deploy import registry
 from rustray._maps import progress
 from rustray._runtime.client.session import current
 from rustray._runtime.project import files, folders
-from rustray.errors import RuntimeEnvSetupError
+from rustray.errors import MapError, RuntimeEnvSetupError
 from rustray.testing import Cluster, Host
 from rustray.util import state
 from tests.support import WAIT_S, Gate, eventually
@@ -78,6 +78,12 @@ def run(code: str, node: str = "a", **options: object) -> object:
     return rustray.get(task.options(resources={node: 1}, **options).remote(), timeout=WAIT_S)
 
 
+def exists(path: str, node: str = "a") -> bool:
+    """Unlike the code of `run`, this counts as the user's own code."""
+    task = rustray.remote(resources={node: 1})(lambda: Path(path).exists())
+    return rustray.get(task.remote(), timeout=WAIT_S)
+
+
 def replaced_files(printed: str) -> dict[str, str]:
     (folder,) = re.findall(r"Your earlier versions stay in (\S+)", printed)
     return {path.name: path.read_text() for path in Path(folder).rglob("*") if path.is_file()}
@@ -96,7 +102,7 @@ def test_the_project_is_the_git_repository(
     Path("../data/raw.csv").write_text("raw")
     rustray.init(cluster.address)
     paths = [Path("../data/x.csv"), Path("../data/raw.csv")] * 3
-    assert rustray.map(lambda path: path.exists(), iter(paths)) == [True, False] * 3
+    assert rustray.map(lambda path: os.system(f"test -e {path}") == 0, iter(paths)) == [True, False] * 3
     printed = capsys.readouterr().err
     assert printed.index(f"Syncing the project {project}.") < printed.index("Sending")
     assert printed.count("Your code or its inputs name") == 1
@@ -113,7 +119,8 @@ def test_the_project_is_the_git_repository(
     assert all(rustray.map(lambda path: path.exists(), paths))
     assert "Your code or its inputs name" not in capsys.readouterr().err
     Path("../.rustrayignore").unlink()
-    assert not run("os.path.exists('../data/raw.csv')")
+    with pytest.raises(RuntimeEnvSetupError, match=r"add the line '!/data/raw\.csv'"):
+        exists("../data/raw.csv")
     os.chdir("../data")
     assert run("open('raw.csv').read()") == "raw"
     assert "Outside data/" in capsys.readouterr().err
@@ -153,7 +160,7 @@ def test_only_earlier_results_leave_the_project(
     cluster: Cluster, project: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path(".gitignore").write_text("data/")
-    for name in ("written", "renamed", "continued", "appended", "edited"):
+    for name in ("written", "renamed", "continued", "appended.log", "edited"):
         Path("data", name).write_text("old")
     rustray.init(cluster.address)
     gate = Gate(tmp_path / "gate")
@@ -163,7 +170,7 @@ def test_only_earlier_results_leave_the_project(
         for name in ("written", "temporary", "continued", "edited"):
             Path("data", name).write_text("new")
         os.replace("data/temporary", "data/renamed")
-        for name in ("continued", "appended"):
+        for name in ("continued", "appended.log"):
             with open(f"data/{name}", "a") as file:
                 file.write("new")
 
@@ -220,22 +227,57 @@ def test_data_that_looks_empty_gets_a_note_before_the_work(
     assert text.count("is outside your project") == text.count(f"{outside} is outside") == 1
 
 
-def test_caught_errors_are_counted_and_not_cached(cluster: Cluster, project: Path) -> None:
+def test_an_element_that_catches_the_error_fails(cluster: Cluster, project: Path) -> None:
     Path(".gitignore").write_text("*.csv")
     rustray.init(cluster.address)
 
     def read(number: int) -> str:
         try:
-            return next(Path().glob("*/*")).read_text() if number else "first"
+            path = next(Path().glob("*/*"))
+            if number == 3:
+                return str(path.exists())
+            return path.read_text() if number % 4 else "fine"
         except Exception:
             if number == 1:
                 raise
             return ""
 
     for _attempt in range(2):
-        results = rustray.map(read, range(5), cache=True, errors="keep")
-        (note,) = (note for note in results._state.notes if "caught" in note)
-        assert note.startswith("3 elements caught") and "data/x.csv" in note
+        first, raised, *caught, last = rustray.map(read, range(5), cache=True, errors="keep")
+        assert first == last == "fine" and isinstance(raised, FileNotFoundError)
+        for error in caught:
+            assert isinstance(error, RuntimeEnvSetupError)
+            assert re.search(r"has caught this error.*data/x\.csv\. It is ignored", str(error))
+    with pytest.raises(MapError, match="has caught this error"):
+        rustray.map(lambda group: [read(2)] * len(group), range(4), batch_size=2)
+
+
+def test_only_withheld_data_cannot_be_tested(cluster: Cluster, project: Path) -> None:
+    Path(".gitignore").write_text("data/")
+    for name in ".env", "token.txt", "data/earlier":
+        Path(name).write_text("old")
+    rustray.init(cluster.address)
+    with pytest.raises(RuntimeEnvSetupError, match=r"data/x\.csv\. It is ignored.*rustrayignore"):
+        exists("data/x.csv")
+    assert not any(rustray.map(os.path.exists, [".env", "token.txt", "data/new.csv", "other/new.csv"]))
+    run("Path('data/new.csv').write_text('n'), __import__('shutil').copy('data/new.csv', 'data/earlier')")
+    assert all(exists(path, "b") for path in ("data", "data/new.csv", "data/earlier"))
+
+
+def test_an_append_does_not_replace_an_ignored_table(cluster: Cluster, project: Path) -> None:
+    Path(".gitignore").write_text("data/")
+    for name in "data/run.log", "data/messages.txt", "sent.csv":
+        Path(name).write_text("old")
+    rustray.init(cluster.address)
+    append = "(file := open('{}', 'a')).write('new'), file.close()"
+    with pytest.raises(RuntimeEnvSetupError, match=r"data/x\.csv\. It is ignored.*rustrayignore"):
+        run(append.format("data/x.csv"))
+    assert Path("data/x.csv").read_text() == "1"
+    for node in "ab":
+        for name in "data/new.csv", "sent.csv", "data/run.log":
+            run(append.format(name), node)
+    run("__import__('logging').FileHandler('data/messages.txt').close()")
+    assert (Path("data/new.csv").read_text(), Path("sent.csv").read_text()) == ("newnew", "oldnewnew")
 
 
 def test_one_note_names_the_hidden_files_that_stay(
@@ -361,7 +403,7 @@ def test_what_cannot_follow_is_named(
     eventually(lambda: "x.csv was not sent" in capsys.readouterr().err)
     with pytest.raises(FileNotFoundError, match=r"a\.log is ignored.*rustrayignore"):
         run("open('a.log')")
-    assert run("[path.name for path in Path().iterdir() if path.is_file()]") == []
+    assert run("[entry.name for entry in os.scandir() if entry.is_file()]") == []
     eventually(lambda: re.search(r"incomplete on .*a\.log is ignored", capsys.readouterr().err))
     with pytest.raises(FileNotFoundError, match="Hidden files"):
         run("open('.env')")
@@ -390,6 +432,7 @@ def test_only_modules_leave_a_home_folder(
     sizes = {row.path: row.size for row in state.list_files() if row.path.startswith(str(project))}
     assert sizes == {f"{project}/": None, f"{project}/helper.py": 9, f"{project}/out": 1}
     assert state.list_files()[0].path in repr(state.list_files())
+    assert not exists("result.csv")
     for code in ("open('tax.pdf')", "os.listdir()", "list(Path().glob('data/*'))"):
         with pytest.raises((FileNotFoundError, RuntimeEnvSetupError), match="only Python modules leave"):
             run(code)
@@ -594,7 +637,9 @@ def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, t
         assert Path("cell.txt").read_text() == "1"
         shown = notebook.run("%%remote\nPath(helper.DATA).exists()")
         assert shown.value == "True" and "relative path" not in shown.text["stderr"]
-        notebook.run("ROOT = Path.cwd()\ndef has(name):\n    return (ROOT / name).exists()")
+        notebook.run(
+            "ROOT = Path.cwd()\ndef has(name):\n    return __import__('os').system(f'test -e {ROOT / name}')"
+        )
         assert "Use the relative path '.'" in notebook.run("%%remote\nhas('data')").text["stderr"]
         gate = notebook.make_gate(tmp_path / "gate")
         notebook.run(
@@ -669,8 +714,9 @@ def test_an_absolute_path_into_the_project_gets_one_note(
     rustray.init(cluster.address)
     for text in "23":
         Path("data/x.csv").write_text(text)
-        assert not any(rustray.map(os.path.exists, [project / "data/x.csv"] * 4))
-    assert capsys.readouterr().err.count("Use the relative path 'data/x.csv'") == 1
+        with pytest.raises(MapError, match="does not exist. Tasks run in a copy"):
+            rustray.map(os.path.exists, [project / "data/x.csv"] * 4)
+    assert capsys.readouterr().err.count("A variable or an input has the absolute path") == 1
     with pytest.raises(FileNotFoundError, match="Use relative paths"):
         run(f"__import__('numpy').loadtxt('{project}/data/x.csv')")
 
