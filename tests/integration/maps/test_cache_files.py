@@ -232,6 +232,30 @@ def test_the_size_of_a_file(function: Any) -> None:
         assert rustray.map(function, [b"a"], cache=True) == [len(str(number))]
 
 
+def test_the_sizes_from_scandir() -> None:
+    source = "def f(x): return [entry.stat().st_size for entry in os.scandir(x)]"
+    for name in "a/1", "b/1":
+        write_number(name, 1)
+    first = sweep(source, ["a", "b"])
+    write_number("a/1", 22)
+    second = sweep(source, ["a", "b"])
+    assert second[0][0] == [2] and second[1] == first[1]
+
+
+@pytest.mark.parametrize(
+    "listing",
+    ["os.listdir(x)", "os.walk(x)", "glob.glob(x + '/*')", "Path(x).iterdir()", "Path(x).rglob('*')"],
+)
+def test_a_list_of_names_does_not_depend_on_the_contents(listing: str) -> None:
+    source = (
+        f"import glob\nfrom pathlib import Path\ndef f(x): return len([*{listing.replace('(x', '(x[::-1]')}])"
+    )
+    write_number("data/1", 1)
+    first = sweep(source, ["atad"])
+    write_number("data/1", 22)
+    assert sweep(source, ["atad"]) == first
+
+
 HIDDEN = "import subprocess\ndef f(x): return int(subprocess.check_output('cat $F', shell=True, env={'F': x + 'x'}))"
 """It reads a file that nothing names."""
 
