@@ -90,3 +90,27 @@ def test_no_note_for_the_output_of_compiled_code() -> None:
 def test_a_read_of_compiled_code_gets_the_note(name: str) -> None:
     Path("table").write_bytes(bytes(50_000))
     assert has_note(name, count=3)
+
+
+@pytest.mark.parametrize(
+    ("statement", "options", "is_cached"),
+    [
+        ("read_in_c(x)", {}, False),
+        ("read_in_c(x); __import__('colorsys')", {}, False),
+        ("read_in_c(x)", {"depends_on": "table"}, True),
+        ("read_in_c(x)", {"depends_on": []}, True),
+        ("read_in_c('table')", {}, True),
+        ("open('elbat'[::-1], 'rb').read()", {}, True),
+        ("__import__('xml.dom.minidom')", {}, True),
+        ("os.system('true')", {}, True),
+        ("os.system('cksum table >/dev/null')", {}, True),
+    ],
+)
+def test_only_a_value_from_unknown_data_stays_out_of_the_cache(
+    statement: str, options: dict[str, Any], is_cached: bool
+) -> None:
+    Path("table").write_bytes(bytes(50_000))
+    function = run(f"{FUNCTIONS}\ndef f(x):\n    {statement}\n    return os.urandom(8)")["f"]
+    first = rustray.map(function, [0], cache=True, **options)
+    assert (rustray.map(function, [0], cache=True, **options) == first) is is_cached
+    assert is_cached or UNSEEN.format(option="depends_on") in progress.sentences(first._state)
