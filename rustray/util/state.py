@@ -99,11 +99,11 @@ def list_tasks(
 def summarize_tasks(*, timeout: float = TIMEOUT_S, detail: bool = False) -> Table:
     """Count the tasks of the whole cluster by function. Functions that ran recently come first.
 
-    The fields are "name", "running", "waiting", "finished", "failed", "cancelled", "retried", "mean_s" and "p95_s"
-    (seconds of a run), "peak_memory" (bytes of a worker), and other metrics of functions in `docs/metrics.md`.
+    The fields are "name", "running", "waiting", "finished", "failed", "cancelled", "lost", "retried", "mean_s" and
+    "p95_s" (seconds of a run), "peak_memory" (bytes of a worker), and other metrics in `docs/metrics.md`.
     """
     rows = [
-        row
+        row | {"lost": max(0, row.get("lost", 0) - row.get("ahead", 0))}
         for row in _ask(timeout, queries.ListFunctionMetrics())
         if detail or not is_internal_code(row["name"])
     ]
@@ -385,6 +385,7 @@ FUNCTIONS = {
     "finished": Column("finished", _count),
     "failed": Column("failed", _count),
     "cancelled": Column("cancelled", _count),
+    "lost": Column("lost", _if_any(_count)),
     "mean_s": Column("mean", duration),
     "p95_s": Column("95 %", duration),
     "peak_memory": Column("memory", _if_any(byte_size)),

@@ -135,16 +135,19 @@ def input_of_call(call: Call) -> str:
 
 
 def first_calls(task: Task) -> Sequence[FirstCall]:
-    """Return the calls from which the arguments of a task stem, or else its own call. This keeps no object alive."""
+    """Return the calls from which the arguments of a task stem, with its own. This keeps no object alive."""
     if task.output is not None:  # maps, cells and pools name their inputs themselves
         return ()
     positions: Sequence[Position] = ()
+    inherited: Sequence[FirstCall] = ()
     if task.deps:
-        if inherited := _inherited_calls(task):
+        inherited = _inherited_calls(task)
+        if inherited and isinstance(task.args, Plain) and len(task.args.values) == len(task.deps):
             return inherited
         positions = [position for position, _entry in task.deps]
     is_small = task.weight < 1024 * (1 + len(task.deps))  # each reference weighs 1024 bytes
-    return ((task.target.name_of(task), task.args if is_small else Stored(b""), positions),)
+    own = (task.target.name_of(task), task.args if is_small else Stored(b""), positions)
+    return (*inherited[:MAX_FIRST_CALLS], own)
 
 
 def _inherited_calls(task: Task) -> Sequence[FirstCall]:

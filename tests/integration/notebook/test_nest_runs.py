@@ -176,3 +176,15 @@ def test_the_run_is_lost_with_its_cell_server(notebook: Notebook, gate: Gate) ->
     assert only_run("killed").done == len(only_run("killed").results) == 8
     gate.open()
     assert notebook.finish(cell).kind == "ZeroDivisionError"
+
+
+def test_a_later_kernel_is_told_to_resume_and_gets_one_note(notebook: Notebook) -> None:
+    cell = nest("later", outer="1 / (3 - size)", options="--resume")
+    assert notebook.run(cell).kind == "ZeroDivisionError"
+    eventually(lambda: only_run("later").state == "failed")
+    assert "_loops" not in only_run("later")._view.details.failures[0].traceback
+    notebook.restart()
+    prepare(notebook)
+    shown = notebook.run("%rustray get later")
+    assert "later is a named loop" in shown.text["stderr"] and "Fetched" not in shown.page
+    assert notebook.run(cell).card.count("Resumed from an earlier run of this cell.") == 1

@@ -59,11 +59,21 @@ def test_a_second_get_raises_if_the_variables_were_replaced(notebook: Notebook) 
     for name in "good", "bad":
         notebook.run(f"%%remote -b --name {name}\nmodel = [{name!r}]")
     notebook.run("%rustray get good")
-    assert notebook.run("%rustray get good").text["stdout"] == "Already fetched from good: model.\n"
+    assert "good was fetched before, so nothing" in notebook.run("%rustray get good").text["stdout"]
     notebook.run("%rustray get bad")
-    assert "the notebook has replaced `model` since" in notebook.run("%rustray get good").text["stderr"]
+    assert "another cell has replaced `model` since" in notebook.run("%rustray get good").text["stderr"]
     notebook.run("%%remote -b --name good\nmodel = ['better']")
     assert notebook.run("%rustray get good\nmodel").value == "['better']"
+    notebook.run("model = 0")
+    assert "keeps its own `model`" in notebook.run("%rustray get good").text["stdout"]
+
+
+def test_a_second_get_ignores_loop_variables(notebook: Notebook) -> None:
+    for name, count in ("first", 2), ("second", 3):
+        notebook.run(f"%%remote -b --name {name}\nfor i in range({count}):\n    of_{name} = i")
+    notebook.run("%rustray get first")
+    notebook.run("%rustray get second")
+    assert "nothing is copied" in notebook.run("%rustray get first").text["stdout"]
 
 
 @pytest.mark.parametrize("method", ["def", "async def"])
@@ -100,3 +110,7 @@ def test_the_tasks_of_an_ended_kernel_are_lost(
     notebook.restart(crash)
     notebook.run(CONNECT)
     eventually(lambda: (name, "lost", "50 of 100 done, 50 missing") in overview(query))
+    notebook.run("from rustray.util.state import summarize_tasks")
+    assert (
+        notebook.run(f"[row['lost'] for row in summarize_tasks() if row['name'] == {name!r}]").value == "[50]"
+    )

@@ -51,6 +51,11 @@ def test_a_stored_value_does_not_begin_a_chain() -> None:
     assert "come from load('f17.csv', <ObjectRef>)." in text_of(fit.remote(load.remote("f17.csv", stored)))
 
 
+def test_a_shared_task_does_not_hide_the_file() -> None:
+    raw = load.remote("f17.csv", load.remote("settings"))
+    assert text_of(fit.remote(clean.remote(raw))).endswith("load(<str>), load('f17.csv', <ObjectRef>).")
+
+
 def test_a_few_first_inputs_stand_for_many() -> None:
     shared = load.remote("f17.csv")
     tables = [clean.remote(shared), shared, *(load.remote(f"f{number}.csv") for number in range(10))]

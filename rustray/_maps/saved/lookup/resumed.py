@@ -37,11 +37,13 @@ class ResumedValues:
         self.starts.clear()
         self.overridden.clear()
 
-    def note(self, *, has_script_died: bool, is_cell: bool) -> str:
+    def note(self, *, has_script_died: bool, is_cell: bool, is_execution: bool) -> str:
         """Return the note. A cell always has a card, whose first line has the counts already."""
         source = f"the run of {clock(min(self.starts))}"
         if len(self.starts) > 1:
             source = f"{len(self.starts):,} runs since {clock(min(self.starts))}"
+        if is_execution:  # the card of a nest shows equal notes once
+            source = "an earlier run of this cell"
         if has_script_died:
             source += ", because that run of the script did not end normally"
         if is_cell:

@@ -50,6 +50,11 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
         return False
     stored = next((stored for stored in runs if stored.size), runs[0])
     run = stored.run
+    if run.part.number:
+        raise OptionError(
+            f"%rustray get: {name} is a named loop, so only its cell can use its values. Run that cell again "
+            f"with --resume, or read them with rustray.runs({name!r})[0].to_pandas()."
+        )
     loaded = access(partial(load_in_store, stored))
     state = ended_elements(loaded)
     state.set_run_id(run.id)
