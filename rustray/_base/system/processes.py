@@ -169,15 +169,20 @@ def _load_setproctitle() -> Callable[[str], None]:
     return setproctitle.setproctitle
 
 
-def is_writing(pid: int, path: str) -> bool:
-    """Return whether a process has a file open for writing. macOS does not report the mode, so any mode counts."""
+def written_files(pid: int) -> set[str] | None:
+    """Return the files that a process has open for writing, or None if it has ended. On macOS, any mode counts."""
     import psutil
 
-    real = os.path.realpath(path)
-    with contextlib.suppress(psutil.Error):  # it has ended
-        files = psutil.Process(pid).open_files()
-        return any(file.path == real and getattr(file, "mode", "w") != "r" for file in files)
-    return False
+    with contextlib.suppress(psutil.Error):
+        process = psutil.Process(pid)
+        files = {file.path for file in process.open_files() if getattr(file, "mode", "w") != "r"}
+        if process.num_fds():  # a dying process has closed all files
+            return files
+    return None
+
+
+def is_writing(pid: int, path: str) -> bool:
+    return os.path.realpath(path) in (written_files(pid) or ())
 
 
 def is_mapping(pid: int, path: str) -> bool:

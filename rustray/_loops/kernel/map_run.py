@@ -278,6 +278,7 @@ def _new_run(
         is_held=execution.is_held and held is not None,
         part=cards.next_part() if execution.identity and repeated is None else CellPart(),
         outer=execution.outer,
+        unordered=options.unordered,
         is_only_execution=execution.is_only_execution,
     )
     layout = Layout(

@@ -257,8 +257,10 @@ class Rule(Enum):
     SHARED_FILE = "shared-file"
     """Several iterations use one file or table in a way that needs their order.
 
-    - If each iteration writes a file and then reads it, put the input into the name of the file. Do the same if an
-      ordered line and a worker use one file.
+    - If several iterations write one file, put the input into the name of the file or of its folder. Do the same if one
+      reads the file of another, or if an ordered line and a worker use one file.
+    - If a function appends rows, let it return them, and append them in the body. If their order does not matter, add
+      `--unordered PATH`.
     - If one iteration opens a file with "w" and others with "a", rows get lost. So they do if one drops a table of
       SQLite. Open the file or the connection above the loop. The databases of Optuna and MLflow are not checked.
 

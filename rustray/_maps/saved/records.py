@@ -44,6 +44,7 @@ class PlannedWrites(NamedTuple):
     lists: dict[str, int] = {}
     files: dict[str, int] = {}
     has_database: bool = False
+    has_appends: bool = False
 
 
 NO_RUN = "There was no earlier failed or stopped run to resume."

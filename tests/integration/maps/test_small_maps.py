@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from functools import partial
 
 import numpy as np
@@ -9,7 +10,7 @@ import pytest
 
 import rustray
 from rustray._maps.job import tasks
-from rustray.errors import OptionError
+from rustray.errors import MapError, OptionError
 from tests.support import eventually, tick, ticks
 
 
@@ -52,33 +53,56 @@ def test_n_jobs_names_our_option():
         rustray.map(abs, [1], n_jobs=2)
 
 
-def output_of_two_workers(write, tmp_path, capsys):
-    def element(number):
+def is_refused_in_two_workers(write, tmp_path):
+    def meet(count):
         tick(tmp_path / "arrived")
-        eventually(lambda: ticks(tmp_path / "arrived") == 2)
-        write(number)
+        eventually(lambda: ticks(tmp_path / "arrived") >= count)
 
-    rustray.map(element, range(2), progress=False)
-    return "".join(capsys.readouterr())
+    try:
+        rustray.map(lambda number: (meet(2), write(number, lambda: meet(4))), range(2), progress=False)
+    except MapError as error:
+        assert "may be damaged" in str(error)
+        return True
+    return False
 
 
-@pytest.mark.parametrize(("name", "mode", "notes"), [("all", "w", 1), ("all", "a", 0), ("part-{}", "w", 0)])
-def test_a_note_names_a_file_that_two_workers_replace(name, mode, notes, tmp_path, capsys):
-    def write(number):
-        (tmp_path / "out").mkdir(exist_ok=True)
-        with open(tmp_path / "out" / name.format(number), mode) as file:
+@pytest.mark.parametrize(
+    ("name", "mode", "is_refused"),
+    [("all", "r+", True), ("all", "w", False), ("all", "a", False), ("{}", "r+", False)],
+)
+def test_a_map_fails_if_two_workers_lose_a_write(name, mode, is_refused, tmp_path):
+    for file in "all", "0", "1":
+        (tmp_path / file).write_text("old")
+
+    def write(number, meet):
+        with open(tmp_path / name.format(number), mode) as file:
+            meet()
             file.write("row")
 
-    assert output_of_two_workers(write, tmp_path, capsys).count("have replaced the file") == notes
+    assert is_refused_in_two_workers(write, tmp_path) == is_refused
+
+
+def test_an_element_that_has_appended_is_not_retried_after_a_crash(tmp_path):
+    def add(number):
+        with open(tmp_path / "rows", "a") as file:
+            print(number, file=file)
+        os._exit(1)
+
+    with pytest.raises(MapError, match="may have added rows to the file"):
+        rustray.map(add, [7], progress=False)
+    assert (tmp_path / "rows").read_text() == "7\n"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("rows_of_chunk", "notes"), [(2, 1), (1, 0)])
-def test_rows_in_one_chunk_of_a_zarr_array(rows_of_chunk, notes, tmp_path, capsys):
+@pytest.mark.parametrize("rows_of_chunk", [2, 1])
+def test_rows_in_one_chunk_of_a_zarr_array_arrive_or_raise(rows_of_chunk, tmp_path):
     zarr = pytest.importorskip("zarr")
     out = zarr.create_array(tmp_path / "out.zarr", shape=(2, 3), chunks=(rows_of_chunk, 3), dtype="int32")
 
-    def write(row):
+    def write(row, _meet):
         out[row] = 1
 
-    assert output_of_two_workers(write, tmp_path, capsys).count("have replaced the file") == notes
+    if is_refused_in_two_workers(write, tmp_path):
+        assert rows_of_chunk == 2
+    else:
+        assert out[:].all()

@@ -313,8 +313,7 @@ def sweep(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
 def test_the_cache_runs_only_what_it_must(sweep: Sweep) -> None:
     project = Project(sweep)
     assert project.map(cache=True) == {0, 1, 2}
-    # This note is right if two workers have run the sweep that has a progress file.
-    assert all("have replaced the file progress.txt" in note for note in project.notes), project.notes
+    assert project.notes == []
     project.next_cell()
     assert project.map(cache=True) == set()
 

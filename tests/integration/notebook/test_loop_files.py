@@ -1,217 +1,236 @@
-"""Iterations that share files and databases get the results of a plain loop, an error, or a note."""
+"""Iterations that share files give the files of a plain loop, or an error."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.notebook import Notebook
+from tests.support import random_file_loops
+from tests.support.loops import run_fresh
+from tests.support.notebook import Notebook, Shown
 
 SETUP = """
-import contextlib, ctypes, os, shutil, signal, sqlite3, time
-import numpy as np
+import csv, json, logging, os, shutil, sqlite3, subprocess, tempfile, time, zipfile
 from pathlib import Path
-
-def hang_once():
-    # The time limit cannot interrupt this, so the node kills the worker.
-    if not os.path.exists("has_hung"):
-        os.mkdir("has_hung")
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        ctypes.PyDLL(None).sleep(600)
-
-def simulate(path, hangs):
-    with open(path, "w") as file:
-        print("first", file=file, flush=True)
-        if hangs:
-            hang_once()
-        print("second", file=file)
-
-def wait_for(path):
-    # With `os.path.exists`, the iteration would depend on a missing file, and `--resume` would repeat it.
-    while ctypes.CDLL(None).access(path.encode(), os.F_OK) != 0:
+import numpy as np, pandas as pd
+_kernel = os.getpid()
+def meet(x):
+    \"\"\"The first two iterations run in different workers.\"\"\"
+    Path(f".here{x}").touch()
+    while os.getpid() != _kernel and x == 0 and not os.path.exists(".here1"):
         time.sleep(0.01)
-
-def execute(*statement):
-    with contextlib.closing(sqlite3.connect("rows.db", timeout=600, isolation_level=None)) as connection:
-        connection.execute("pragma synchronous=off")
-        return connection.execute(*statement).fetchall()
-
-def crash_at(x, *inputs):
-    if x in inputs:
-        os.kill(os.getpid(), signal.SIGKILL)
+def add(path, x):
+    meet(x)
+    with open(path, "a") as file:
+        print(x, file=file)
+def crash_once():
+    if os.getpid() != _kernel and not os.path.exists(".crashed"):
+        Path(".crashed").touch()
+        os._exit(1)
 """
+SIMULATE = """
+def simulate(x):
+    time.sleep(0.3 if x == 0 else 0.02)
+    return 1 // int(x not in {bad}) * 10 * x
+"""
+APPENDS = {
+    "with": 'y = simulate(x)\nwith open("rows", "a") as f:\n    print(x, y, file=f)',
+    "slow call inside": 'with open("rows", "a") as f:\n    f.write(f"{simulate(x)}\\n")',
+    "before the call": 'print(x, file=open("rows", "a"), flush=True)\nsimulate(x)',
+    "writer": 'with Path("rows").open("a") as f:\n    w = csv.writer(f)\n    w.writerow([simulate(x)])',
+    "header": 'pd.DataFrame({"y": [simulate(x)]}).to_csv("rows", mode="a", header=not os.path.exists("rows"))',
+    "mode": 'pd.DataFrame({"y": [simulate(x)]}).to_csv("rows", mode="a" if x else "w", header=x == 0)',
+    "one name for two files": (
+        'with open("input.json") as f:\n    z = json.load(f)\n'
+        'with open("rows", "a") as f:\n    print(simulate(x) + z, file=f)'
+    ),
+    "continue": (
+        'with open("rows", "a") as f:\n    y = simulate(x)\n    if x == 1:\n        continue\n    print(y, file=f)'
+    ),
+    "archive": (
+        'y = simulate(x)\nwith zipfile.ZipFile("rows", "a") as archive:\n'
+        "    archive.writestr(zipfile.ZipInfo(str(x)), str(y))"
+    ),
+}
+ORDINARY = {
+    "own outputs": 'os.makedirs("out", exist_ok=True)\nif not os.path.exists(f"out/{x}.npy"): np.save(f"out/{x}", x)',
+    "own rows": 'add(f"{x}.txt", x)',
+    "download": 'if not os.path.exists("grid"):\n    meet(x)\n    Path("grid").write_text("abc")',
+    "log": 'add("run.log", x)',
+    "logging": 'meet(x)\nlogging.FileHandler("messages.txt", "w").stream.write("a")',
+    "device": "add(os.devnull, x)",
+    "marker": 'meet(x)\nopen("started", "w").close()',
+    "memory map": 'meet(x)\nnp.load("table.npy", mmap_mode="r+")[x] = x',
+    "database": 'meet(x)\nwith sqlite3.connect("db") as c:\n    c.execute("create table if not exists t(x)")',
+    "program": (
+        "meet(x)\nwith tempfile.TemporaryDirectory() as d:\n    shutil.copy('input.json', d)\n"
+        "    subprocess.run('cat input.json > out', shell=True, cwd=d)\n    y = Path(d, 'out').read_text()"
+    ),
+    "common input": 'meet(x)\nos.system("cat input.json > /dev/null")\ny = Path("input.json").read_text()',
+    "scratch file of the worker": 'meet(x)\nnp.save(f"{os.getpid()}.npy", x)\ny = np.load(f"{os.getpid()}.npy")',
+}
 
 
 @pytest.fixture
-def line(notebook: Notebook, tmp_path: Path) -> Iterator[str]:
-    """The first line of a test's loops. The notebook has `SETUP`, and works in an empty folder."""
-    before = notebook.run(f"{SETUP}\nos.getcwd()").value
-    notebook.run(f"os.chdir({str(tmp_path)!r})")
-    yield f"%%remote --map --name {tmp_path.name}"
-    notebook.run(f"os.chdir({before})")
+def name(notebook: Notebook, tmp_path: Path) -> Iterator[str]:
+    """The name for the runs of a test. The notebook has `SETUP`, and works in a new folder."""
+    before = run_fresh(notebook, "os.getcwd()", line="", setup=SETUP).value
+    notebook.run(f"os.chdir({str(tmp_path)!r}); np.save('table.npy', np.zeros(6))")
+    (tmp_path / "input.json").write_text("1")
+    yield tmp_path.name
+    notebook.run(f"import os; os.chdir({before})")
 
 
-def kill_iteration(notebook: Notebook, line: str, loop: str) -> None:
-    shown = notebook.run(f"{line} --timeout 2\n{loop}")
-    assert "timed out" in shown.card, shown
+def loop(body: str, inputs: str = "range(6)") -> str:
+    lines = "".join(f"    {line}\n" for line in [*body.splitlines(), "ys.append(x)"])
+    return f"ys = []\nfor x in {inputs}:\n{lines}"
 
 
-SKIPPING = """
-sizes = []
-for x in range(2):
-    if not os.path.exists(f"{x}.txt"):
-        simulate(f"{x}.txt", x == 1)
-    sizes.append(%s)
-"""
+def run(notebook: Notebook, line: str, cell: str, *, bad: Collection[int] = ()) -> Shown:
+    notebook.run(SIMULATE.format(bad=bad))
+    return notebook.run(f"%%remote --map {line}\n{cell}")
 
 
-@pytest.mark.parametrize("use", ['len(Path(f"{x}.txt").read_text())', "13"])
-def test_the_file_of_a_killed_iteration_must_be_deleted(notebook: Notebook, line: str, use: str) -> None:
-    loop = SKIPPING % use
-    kill_iteration(notebook, line, loop)
-    for option in "--resume force", "":
-        shown = notebook.run(f"{line} {option}{loop}")
-        assert "1.txt is incomplete" in shown.card and "Delete the file" in shown.card, shown
-    notebook.run("os.remove('1.txt')")
-    assert not notebook.run(f"{line} --resume force{loop}").error
-    assert notebook.run("sizes").value == "[13, 13]"
+def plain_rows(notebook: Notebook, cell: str, folder: Path) -> bytes:
+    notebook.run(SIMULATE.format(bad=()) + cell)
+    rows = (folder / "rows").read_bytes()
+    (folder / "rows").unlink()
+    return rows
 
 
-def test_an_interrupt_abandons_only_the_open_files(notebook: Notebook, line: str) -> None:
-    loop = """
-for x in range(1):
-    if not os.path.exists("closed"):
-        simulate("closed", False)
-        with open("open", "w") as file:
-            file.write("first")
-            time.sleep(600)
-    texts = [Path(name).read_text() for name in ("closed", "open")]
-"""
-    kill_iteration(notebook, line, loop)
-    assert "open is incomplete" in notebook.run(f"{line}{loop}").card
-
-
-def test_the_iterations_may_share_a_memory_of_joblib(notebook: Notebook, line: str) -> None:
-    loop = """
-for x in range(2):
-    os.makedirs("results/joblib/f", exist_ok=True)
-    Path("results/joblib/f/func_code.py").write_text(str(x))
-    Path(f".began{x}").touch()
-    wait_for(f".began{1 - x}")
-"""
-    shown = notebook.run(f"{line}{loop}")
-    assert not shown.error and "func_code" not in shown.card, shown
-
-
-@pytest.mark.parametrize(
-    "body",
-    [
-        "simulate('out', True)",
-        "os.path.exists('out'); simulate('out', True)",
-        "if not os.path.exists('out'): simulate('part', True); os.replace('part', 'out')",
-        "if not os.path.exists('out'): simulate('out', False)\n    hang_once()",
-        "try: Path('out').read_text().split()[1]\n    except Exception: simulate('out', True)",
-        "if not os.path.exists('out'): simulate('out', False)\n    with open('out', 'a'): hang_once()",
-    ],
-)
-def test_ordinary_loops_survive_a_killed_iteration(notebook: Notebook, line: str, body: str) -> None:
-    loop = f"texts = []\nfor x in range(1):\n    {body}\n    texts.append(Path('out').read_text().split())"
-    kill_iteration(notebook, line, loop)
-    assert not notebook.run(f"{line}\n{loop}").error
-    assert notebook.run("texts").value == "[['first', 'second']]"
-
-
-SHARING = """
-def share(x):
-    if x == 0:
-        with {writer}:
-            os.makedirs(".begun", exist_ok=True)
-            wait_for(".read")
-    else:
-        wait_for(".begun")
-        try:
-            {reader}
-        finally:
-            os.makedirs(".read", exist_ok=True)
-"""
-
-
-def share(notebook: Notebook, line: str, writer: str, reader: str) -> str:
-    """One iteration runs `reader` while another one is in the block of `writer`. Return the card."""
-    assert not notebook.run(SHARING.format(writer=writer, reader=reader)).error
-    return notebook.run(f"{line}\nfor x in range(2):\n    share(x)").card
-
-
-@pytest.mark.parametrize(
-    "reader",
-    [
-        "Path('data').read_text()",
-        "with contextlib.suppress(Exception): Path('data').read_text()",
-        "os.system('cat data')",
-    ],
-)
-def test_an_iteration_fails_if_it_reads_an_unfinished_file(
-    notebook: Notebook, line: str, reader: str
+@pytest.mark.parametrize("shape", APPENDS)
+def test_appends_give_the_file_of_a_plain_loop_also_after_a_failure(
+    notebook: Notebook, name: str, tmp_path: Path, shape: str
 ) -> None:
-    assert "while another iteration was still writing it" in share(
-        notebook, line, "open('data', 'w')", reader
-    )
-    assert "2 of 2 done" in notebook.run(f"{line} --resume\nfor x in range(2):\n    share(x)").card
+    body = APPENDS[shape]
+    first = plain_rows(notebook, loop(body, inputs="range(2)"), tmp_path)
+    whole = plain_rows(notebook, loop(body), tmp_path)
+    shown = run(notebook, f"--name {name}", loop(body), bad=[2])
+    assert "ZeroDivisionError" in shown.error
+    assert (tmp_path / "rows").read_bytes() == first
+    shown = run(notebook, f"--name {name} --resume", loop(body))
+    assert not shown.error and "Resumed" in str(shown.cards), shown.error
+    assert (tmp_path / "rows").read_bytes() == whole
+
+
+def test_a_third_attempt_and_a_file_that_the_cell_begins_anew(
+    notebook: Notebook, name: str, tmp_path: Path
+) -> None:
+    body = APPENDS["with"] + '\nprint(y, file=open("new", "a"), flush=True)'
+    start = 'Path("new").write_text("y\\n")\n'
+    for bad in [2, 4], [4], []:
+        run(notebook, f"--name {name} --resume", start + loop(body), bad=bad)
+    assert (tmp_path / "rows").read_text().split()[::2] == list("012345")
+    assert (tmp_path / "new").read_text().split() == ["y", "0", "10", "20", "30", "40", "50"]
+
+
+def test_a_nest_adds_no_row_twice(notebook: Notebook, name: str, tmp_path: Path) -> None:
+    cell = """
+for size in 0, 3, 6:
+    for x in range(size, size + 3):
+        y = simulate(x)
+        with open("rows", "a") as f:
+            print(x, file=f)
+"""
+    run(notebook, f"x --name {name}", cell, bad=[7])
+    assert run(notebook, f"x --name {name} --resume", cell).error == ""
+    assert (tmp_path / "rows").read_text().split() == list("012345678")
+
+
+def test_an_error_below_the_loop_adds_no_row_twice(notebook: Notebook, name: str, tmp_path: Path) -> None:
+    run(notebook, f"--name {name}", loop(APPENDS["with"]) + "1 / 0")
+    assert run(notebook, f"--name {name} --resume", loop(APPENDS["with"]) + "1 / 1").error == ""
+    assert (tmp_path / "rows").read_text().split()[::2] == list("012345")
+
+
+@pytest.mark.parametrize("change", ["inputs", "file"])
+def test_resume_raises_if_it_cannot_know_the_written_rows(
+    notebook: Notebook, name: str, tmp_path: Path, change: str
+) -> None:
+    run(notebook, f"--name {name}", loop(APPENDS["with"]), bad=[3])
+    if change == "file":
+        (tmp_path / "rows").write_text("0 0\n")
+    before = (tmp_path / "rows").read_text()
+    cell = loop(APPENDS["with"], inputs="[9, 0, 1, 2, 3]" if change == "inputs" else "range(6)")
+    assert "would add rows twice" in run(notebook, f"--name {name} --resume", cell).error
+    assert (tmp_path / "rows").read_text() == before
+
+
+@pytest.mark.parametrize("shape", ORDINARY)
+def test_ordinary_loops_with_files_run(notebook: Notebook, name: str, shape: str) -> None:
+    shown = notebook.run(f"%%remote --map\n{loop(ORDINARY[shape])}ys")
+    assert shown.value == "[0, 1, 2, 3, 4, 5]", shown.error
+
+
+def test_the_appends_of_a_function_need_the_option(notebook: Notebook, name: str, tmp_path: Path) -> None:
+    cell = loop('add("my rows", x)')
+    assert "--unordered 'my rows'" in notebook.run(f"%%remote --map\n{cell}").text["stderr"]
+    (tmp_path / "my rows").unlink()
+    assert not notebook.run(f"%%remote --map --unordered 'my rows'\n{cell}").text["stderr"]
+    assert sorted((tmp_path / "my rows").read_text().split()) == list("012345")
+
+
+def test_a_program_with_a_fixed_output_is_refused(notebook: Notebook, name: str) -> None:
+    cell = loop('meet(x)\nos.system(f"sh solver {x}")\ny = Path("job.log").read_text()')
+    error = notebook.run(f"%%remote --map\nPath('solver').write_text('echo $1 > job.log')\n{cell}").text[
+        "stderr"
+    ]
+    assert "job.log" in error and "its own file or folder" in error
+
+
+@pytest.mark.parametrize(("option", "rows"), [("", "2"), ("--retries 1", "2 2")])
+def test_after_a_crash_an_iteration_adds_its_row_again_only_on_request(
+    notebook: Notebook, name: str, tmp_path: Path, option: str, rows: str
+) -> None:
+    cell = loop('add(f"{x}.txt", x)\nif x == 2: crash_once()')
+    error = str(notebook.run(f"%%remote --map {option}\n{cell}").cards)
+    assert ("added rows to the file" in error) == (not option), error
+    assert (tmp_path / "2.txt").read_text().split() == rows.split()
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_file_that_a_crash_has_left_open_is_incomplete(
+    notebook: Notebook, name: str, is_closed: bool
+) -> None:
+    notebook.run(f"""
+def fetch(x):
+    if not os.path.exists(path := f"{{x}}.txt"):
+        file = open(path, "w")
+        file.write("abc"), file.flush()
+        if x == 2 and {is_closed}:
+            file.close()
+            while os.path.lexists(marker_of(path)):
+                time.sleep(0.05)
+        if x == 2:
+            crash_once()
+    return open(path).read()
+def marker_of(path):
+    from rustray._maps.saved.worker import _session_folder
+    from rustray._runtime.fingerprints.files.unfinished import _key
+    return f"{{_session_folder()}}/unfinished/{{_key(os.path.abspath(path))}}"
+""")
+    error = notebook.run(f"%%remote --map --concurrency 1\n{loop('fetch(x)', inputs='[2]')}").error
+    assert ("2.txt may be incomplete" in error) != is_closed, error
 
 
 @pytest.mark.parametrize(
-    ("writer", "reader"),
-    [
-        ("open('journal', 'a')", "Path('journal').read_text()"),
-        ("open('data.lock', 'w')", "Path('data.lock').read_text()"),
-        (
-            "contextlib.nullcontext(np.memmap('map', mode='w+', shape=8)) as kept",
-            "np.memmap('map', mode='r')",
-        ),
-        ("open('part', 'w'), open('old', 'w') as old, old.close() or open('old')", "Path('old').read_text()"),
-        ("open('part', 'w') as file, os.rename('part', 'data') or file", "Path('data').read_text()"),
-        ("os.mkdir('cache') or open('cache/data', 'w')", "Path('cache/data').read_text()"),
-        ("open('progress', 'w')", "os.path.exists('progress'); Path('progress').write_text('1')"),
-    ],
+    "first",
+    [0, *(pytest.param(n, marks=[pytest.mark.slow, pytest.mark.random]) for n in range(25, 2000, 25))],
 )
-def test_ordinary_loops_may_share_a_file(notebook: Notebook, line: str, writer: str, reader: str) -> None:
-    assert "2 of 2 done" in share(notebook, line, writer, reader)
-
-
-def test_a_crash_names_the_inputs_that_may_have_added_rows_twice(notebook: Notebook, line: str) -> None:
-    notebook.run("execute('create table rows (x)')")
-    body = "crash_at(x, 150); execute('insert into rows values (?)', [x])"
-    shown = notebook.run(f"{line} --keep-errors\nfor x in range(200):\n    {body}")
-    named = shown.card.partition("rows twice: ")[2].partition(". Check")[0]
-    ranges = [list(map(int, inputs.split(" to "))) for inputs in named.split("; ")]
-    twice = notebook.run("[x for x, in execute('select x from rows group by x having count(*) > 1')]").value
-    for x in [150, *eval(str(twice))]:
-        assert any(ends[0] <= x <= ends[-1] for ends in ranges), (x, named)
-
-
-def test_a_crash_in_a_loop_without_rows_gets_no_note(notebook: Notebook, line: str) -> None:
-    body = "crash_at(x, 15); Path(f'{x}.txt').write_text('text')"
-    assert "twice" not in notebook.run(f"{line} --keep-errors\nfor x in range(20):\n    {body}").card
-
-
-def test_a_table_is_dropped_only_with_one_connection_above_the_loop(notebook: Notebook, line: str) -> None:
-    notebook.run("""
-import pandas as pd
-def clean(x):
-    if x == 0:
-        wait_for(".second")
-    return pd.DataFrame({"x": [x]})
-""")
-    write = "clean(x).to_sql('rows', connection, if_exists='append' if x else 'replace', index=False)"
-    opening = "connection = sqlite3.connect('rows.db', timeout=600)"
-    shown = notebook.run(
-        f"{line}\nfor x in range(2):\n    {opening}\n    {write}\n    Path('.second').touch()"
-    )
-    refusal = shown.text["stderr"]
-    assert "dropped the table `rows` of rows.db" in refusal and "connection above the loop" in refusal
-    assert not notebook.run(f"{line}\n{opening}\nfor x in range(6):\n    {write}").error
-    assert notebook.run("connection.close(); [x for x, in execute('select * from rows')]").value == str(
-        [*range(6)]
-    )
+def test_random_loops_give_the_files_of_a_plain_loop_or_an_error(
+    notebook: Notebook, name: str, first: int
+) -> None:
+    accepted = 0
+    for seed in range(first, first + 25):
+        cell = f"{random_file_loops.file_loop(seed)}ys, files()"
+        plain = notebook.run(random_file_loops.SETUP + cell).value
+        notebook.run(random_file_loops.SETUP)
+        shown = notebook.run(f"%%remote --map\n{cell}")
+        if shown.value is None:
+            assert "file" in shown.text["stderr"] + str(shown.cards), cell
+        else:
+            assert shown.value == plain, cell
+            accepted += 1
+    assert accepted >= 5

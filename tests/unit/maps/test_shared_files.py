@@ -1,26 +1,30 @@
-"""A plain loop is refused if its iterations need their order in a file."""
+"""A run is refused if its elements lose writes, and a loop also if its iterations need their order in a file."""
 
 from __future__ import annotations
 
 import contextlib
-import dataclasses
+import contextvars
 import logging
 import os
 import sqlite3
+import time
 from array import array
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from rustray._maps.job import events
 from rustray._maps.job.core import MapCore, Phase
-from rustray._maps.kinds import MAP
+from rustray._maps.job.shared_files import SharedFiles
+from rustray._maps.kinds import MAP, MapKind
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.plan import Plan
-from rustray._maps.records import Chunk, Outcome, Status
+from rustray._maps.records import Chunk, Outcome, Piece, Status
 from rustray._runtime.fingerprints.files.events import observe_tables
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
 
+LOOP = LoopKind("for")
 SCRATCH = "write('in.txt'); read('in.txt')"
 
 
@@ -38,21 +42,22 @@ def sql(script: str, file: str = "db") -> None:
 @pytest.fixture(autouse=True)
 def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    observe_tables()
+    sql("create table t (x)")
 
 
-def outcome_of(body: str, index: int) -> Outcome:
-    names = {"write": write, "read": lambda path: Path(path).read_text(), "os": os, "logging": logging}
-    files = BatchFiles(Observer(is_copy=False, waits=False))
+def outcome_of(body: str, index: int, on_rows: Any = None, **names: object) -> Outcome:
+    names |= {"write": write, "read": lambda path: Path(path).read_text(), "sql": sql, "Path": Path}
+    files = BatchFiles(Observer(is_copy=False, waits=False), on_rows=on_rows)
     with files.element(lambda: 0):
-        exec(body, {"i": index, "sql": sql, **names})
+        exec(body, {"i": index, "os": os, "logging": logging, "time": time, **names})
     return Outcome([None], array("d", [1.0]), reads=files.report([0])._replace(worker=str(index % 2)))
 
 
 def run(
-    body: str, *, is_loop: bool = True, concurrency: int | None = None, stop_at: int = -1
+    body: str, kind: MapKind = LOOP, *, concurrency: int | None = None, stop_at: int = -1
 ) -> tuple[Status, str]:
     """Run eight iterations as if two workers took turns. Return the status and the notes."""
-    kind = LoopKind("for") if is_loop else MAP
     core = MapCore(Plan(may_batch=False, may_give_up=False, concurrency=concurrency), kind=kind)
     core.step(events.InputsAdded(Chunk(range(8), [], range(8), range(8), is_plain=True, is_last=True)), 0.0)
     notes = []
@@ -76,111 +81,126 @@ def run(
     [
         ("write('t.csv', 'a' if i else 'w')", "t.csv anew"),
         ("write('t.csv', 'a+' if i else 'w')", "t.csv anew"),
-        ("write('t.csv', 'w' if i == 7 else 'a')", "t.csv anew"),
-        (SCRATCH, "in.txt and then read"),
-        (f"{SCRATCH}; os.remove('in.txt')", "in.txt and then read"),
-        ("write('in.txt'); os.system('test -f in.txt')", "in.txt and then read"),
-        (f"if i > 2: {SCRATCH}", "in.txt and then read"),
+        ("write('t.csv', 'w' if i == 1 else 'a')", "t.csv anew"),
+        (SCRATCH, "then used the file in.txt"),
+        (f"{SCRATCH}; os.remove('in.txt')", "then used the file in.txt"),
+        (f"if i > 5: {SCRATCH}", "then used the file in.txt"),
+        ("write('in.txt'); os.system('test -f in.txt')", "then used the file in.txt"),
+        ("write('cache/a'); read('cache/a')", "then used the file cache/a"),
+        ("write('job.log'); read('job.log')", "then used the file job.log"),
+        ("os.system('echo 1 > $(echo out)'); read('out')", "then used the file out"),
+        ("sql('insert into t values (1)' if i else 'drop table t; create table t (x)')", "dropped"),
     ],
 )
-def test_a_shared_file_refuses_only_a_plain_loop(body: str, reason: str) -> None:
-    status, notes = run(body)
+@pytest.mark.parametrize("kind", [LOOP, MAP, LoopKind("for", unordered=(".",))])
+def test_lost_writes_refuse_each_kind_of_run(body: str, reason: str, kind: MapKind) -> None:
+    status, notes = run(body, kind)
     assert status is Status.REFUSED
-    assert notes.count(reason) == 1
-    assert run(body, is_loop=False)[0] is Status.DONE
+    assert notes.count(reason) == 1 and "may be damaged" in notes
+    assert run(body, kind, concurrency=1)[0] is Status.DONE
+
+
+@pytest.mark.parametrize(
+    "body",
+    ["write('out/t', 'a')", "write('out/t')", "write('out/t', 'r+')", "read('out/t'); write('out/t', 'a')"],
+)
+def test_only_a_loop_needs_the_order_of_its_writes(body: str) -> None:
+    write("out/t")
+    status, notes = run(f"time.sleep(0.011); {body}")
+    assert status is Status.REFUSED and "without their order" in notes
+    for kind in MAP, LoopKind("for", unordered=("out/t",)), LoopKind("for", unordered=("out",)):
+        assert run(f"time.sleep(0.011); {body}", kind) == (Status.DONE, "")
+
+
+def test_a_map_cannot_say_that_its_program_ignores_a_file() -> None:
+    body = "write('progress.txt'); os.system('true')"
+    assert run(body, MAP)[0] is Status.REFUSED
+    assert run(body, LoopKind("for", unordered=("progress.txt",)))[0] is Status.DONE
+
+
+def refusal_of(*outcomes: tuple[int, Outcome], kind: MapKind = LOOP) -> str:
+    files = SharedFiles(kind.unordered_files(), is_serial=False)
+    for index, outcome in outcomes:
+        files.add_piece(Piece([index], outcome, 0, {}), outcome)
+    return files.refusal
+
+
+def overlapping(first_half: str, second_half: str) -> list[tuple[int, Outcome]]:
+    """Another element runs between the two halves of the first."""
+    inner = []
+
+    def other() -> None:
+        inner.append(contextvars.Context().run(outcome_of, f"{first_half}\n{second_half}", 1))
+
+    return [(0, outcome_of(f"{first_half}\nother()\n{second_half}", 0, other=other)), (1, inner[0])]
+
+
+def test_two_changes_of_one_version_lose_a_write_also_in_a_map() -> None:
+    write("all.json")
+    assert "at the same time" in refusal_of(*overlapping("read('all.json')", "write('all.json')"), kind=MAP)
+
+
+@pytest.mark.parametrize(("content", "is_refused"), [("'same'", False), ("str(i)", True)])
+@pytest.mark.parametrize("kind", [LOOP, MAP])
+def test_workers_may_make_a_missing_file_if_they_agree(content: str, is_refused: bool, kind: MapKind) -> None:
+    outcomes = overlapping("os.path.exists('grid')", f"Path('grid').write_text({content})")
+    assert bool(refusal_of(*outcomes, kind=kind)) == is_refused
+
+
+@pytest.mark.parametrize(("writer", "reader"), [(0, 1), (1, 0)])
+@pytest.mark.parametrize("reads_first", [False, True])
+def test_a_reader_must_see_the_version_of_a_plain_loop(writer: int, reader: int, reads_first: bool) -> None:
+    write("state")
+    steps = [(writer, "Path('state').write_text('longer')"), (reader, "read('state')")]
+    outcomes = [(index, outcome_of(body, index)) for index, body in (steps[::-1] if reads_first else steps)]
+    for arrived in outcomes, outcomes[::-1]:
+        assert bool(refusal_of(*arrived)) == (reads_first == (writer < reader))
+
+
+def test_one_worker_must_append_in_the_order_of_the_inputs() -> None:
+    outcomes = [(index, outcome_of("write('t', 'a')", 0)) for index in (0, 2, 1)]
+    assert not refusal_of(*outcomes[:2])
+    assert refusal_of(*outcomes)
 
 
 def test_a_stop_does_not_keep_the_values_from_a_scratch_file() -> None:
     assert run(SCRATCH, stop_at=3)[0] is Status.REFUSED
 
 
-def test_each_worker_may_have_its_own_scratch_file() -> None:
-    assert run("write(f'{i % 2}.tmp'); read(f'{i % 2}.tmp')", stop_at=3)[0] is Status.STOPPED
-
-
-def test_a_missing_download_is_no_scratch_file() -> None:
-    outcome = outcome_of("if not os.path.exists('data'): write('data')\nread('data')", 0)
-    assert outcome.reads is not None and outcome.reads.writes[0].read_back == []
-
-
-def test_iterations_that_never_overlap_may_share_a_scratch_file() -> None:
-    assert run(SCRATCH, concurrency=1)[0] is Status.DONE
+@pytest.mark.parametrize(
+    "body",
+    [
+        "write(f'{i % 2}.tmp'); read(f'{i % 2}.tmp')",
+        "write(f'{i}.txt'); write(f'{i}.txt', 'a'); read(f'{i}.txt')",
+        "if not os.path.exists('data'): write('data')\nread('data')",
+        "write('.tool/a'); write('.tool/a', 'a'); read('.tool/a')",
+        "write('run.log', 'a'); write('a.lock')",
+        "logging.FileHandler('messages.txt').close()",
+        "if i == 3: write('failures.txt', 'a')",
+        "write(f'out/{i}'); os.close(os.open('out', os.O_RDONLY))",
+        "sql('insert into t values (1)')",
+        "sql(f'update t set x = {i} where x = 0')",
+        "sql(f'create table t{i} (x); insert into t{i} values (1); drop table t{i}')",
+        "sql('create temp table s (x); insert into s values (1); drop table s')",
+        "sql('create table t (x); insert into t values (1); drop table t', ':memory:')",
+        "sql('create table t (x); insert into t values (1); drop table t', '.hidden')",
+        "__name__ = 'optuna.storages'; sql('drop table t; create table t (x)')",
+    ],
+)
+def test_other_uses_of_files_pass_without_a_note(body: str) -> None:
+    assert run(body) == (Status.DONE, "")
 
 
 @pytest.mark.parametrize(
-    ("body", "note"),
+    ("body", "places"),
     [
-        ("write('t.csv', 'a')", "another order"),
-        ("write('progress.txt')", "have replaced"),
-        ("if i < 2: write('download')\nread('download')", "have replaced"),
-        ("write('model_cache/a'); read('model_cache/a')", "have replaced"),
-        ("write(f'{i}.txt'); write(f'{i}.txt', 'a'); read(f'{i}.txt')", ""),
-        ("write('.tool/a'); write('.tool/a', 'a'); read('.tool/a')", ""),
-        ("logging.FileHandler('messages.txt').close()", ""),
-        ("if i == 3: write('failures.txt', 'a')", ""),
-        ("write(f'out/{i}'); os.close(os.open('out', os.O_RDONLY))", ""),
+        ("write('t.csv', 'a'); write('u.csv', 'a')", ["the file t.csv"]),
+        ("sql('update t set x = 1')", ["the table `t` of db"]),
+        ("write('t'); write('t', 'a')", []),
+        ("write('run.log', 'a'); logging.FileHandler('messages.txt').close()", []),
     ],
 )
-def test_other_uses_of_files_get_at_most_a_note(body: str, note: str) -> None:
-    status, notes = run(body)
-    assert status is Status.DONE
-    assert note in notes
-    assert bool(notes) == bool(note)
-
-
-@pytest.mark.parametrize(
-    ("body", "status", "note"),
-    [
-        ("sql('insert into t values (1)')", Status.DONE, "appended to the table `t` of db"),
-        (
-            "sql('insert into t values (1)' if i else 'drop table t; create table t (x)')",
-            Status.REFUSED,
-            "dropped",
-        ),
-        ("sql('select * from t')", Status.DONE, ""),
-        ("sql(f'update t set x = {i} where x = 0')", Status.DONE, ""),
-        ("sql(f'create table t{i} (x); insert into t{i} values (1); drop table t{i}')", Status.DONE, ""),
-        ("sql('create temp table s (x); insert into s values (1); drop table s')", Status.DONE, ""),
-        ("sql('create table t (x); insert into t values (1); drop table t', ':memory:')", Status.DONE, ""),
-        ("sql('create table t (x); insert into t values (1); drop table t', '.hidden')", Status.DONE, ""),
-        ("__name__ = 'optuna.storages'; sql('drop table t; create table t (x)')", Status.DONE, ""),
-        ("__name__ = 'mlflow.store'; sql('insert into t values (1)')", Status.DONE, ""),
-    ],
-)
-def test_the_tables_of_sqlite_are_checked_like_files(body: str, status: Status, note: str) -> None:
-    observe_tables()
-    sql("create table t (x)")
-    ended, notes = run(body)
-    assert ended is status
-    assert note in notes
-    assert bool(notes) == bool(note)
-
-
-@pytest.mark.parametrize(
-    ("body", "adds_rows"),
-    [
-        ("write('t.csv', 'a')", True),
-        ("sql('create table t (x); update t set x = 1')", True),
-        ("write('t')", False),
-    ],
-)
-def test_after_a_crash_a_loop_that_adds_rows_runs_each_iteration_alone(body: str, adds_rows: bool) -> None:
-    observe_tables()
-    core = MapCore(Plan(may_batch=True, may_give_up=False), kind=LoopKind("for"))
-    inputs = range(1000)
-    core.step(events.InputsAdded(Chunk(inputs, [], inputs, inputs, is_plain=True, is_last=True)), 0.0)
-    first, *_others = core.step(events.Tick(workers=2), 0.0)
-    assert isinstance(first, events.Submit)
-    outcome = dataclasses.replace(outcome_of(body, 0), seconds=array("d", [1e-4]))
-    core.step(events.BatchAnswered(first.batch, outcome), 0.0)
-    core.step(events.BatchRepeated(1, 3, "1 to 3"), 0.0)
-    core.step(events.BatchRepeated(2, 2, "2"), 0.0)
-    sizes = {
-        action.batch.size for action in core.step(events.Tick(2), 0.0) if isinstance(action, events.Submit)
-    }
-    assert (sizes == {1}) == adds_rows
-    core.step(events.StopRequested(Status.STOPPED), 0.0)
-    notes = [
-        action.text for action in core.step(events.TasksStopped(), 0.0) if isinstance(action, events.Note)
-    ]
-    assert any("rows twice: 1 to 3. " in note for note in notes) == adds_rows
+def test_a_batch_reports_its_first_rows(body: str, places: list[str]) -> None:
+    reported: list[str] = []
+    outcome_of(body, 0, on_rows=reported.append)
+    assert reported == places

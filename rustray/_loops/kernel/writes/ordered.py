@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 from rustray._integrations import sklearn
 from rustray._loops.advice import earlier_iteration
+from rustray._loops.compiler.codegen import PATH_NAME
+from rustray._loops.kernel.writes.appended_files import AppendedFiles
 from rustray._loops.scratch import set_entries
 from rustray._loops.worker.file_order import LaterUses
 from rustray._maps.loops.rules import Rule
@@ -51,6 +53,8 @@ class OrderedLines:
     show_output
         Shows the workers' output up to an iteration and a number of its ordered lines. It is None if no ordered line
         can print or display.
+    files
+        The files to which the lines append. It is None for the run of an earlier kernel.
 
     Attributes
     ----------
@@ -68,8 +72,10 @@ class OrderedLines:
         outside: Mapping[str, object],
         inputs: Callable[[int], Mapping[str, object]] | None = None,
         show_output: Callable[[int, int], None] | None = None,
+        files: AppendedFiles | None = None,
     ) -> None:
         self._space = space
+        self._files = files
         self._code = {key: _compile(statements, file) for key, statements in code.items()}
         self._own = own
         self._inputs = inputs
@@ -95,7 +101,13 @@ class OrderedLines:
         if key not in self._code:
             self._code[key] = _compile(ast.parse(source).body, "<loop>")
         space = self._space
-        values = {**self._restored, **values, _HANDLED: self._check_handled, _ONCE: None}
+        values = {
+            **self._restored,
+            **values,
+            _HANDLED: self._check_handled,
+            PATH_NAME: self._path,
+            _ONCE: None,
+        }
         hidden = {name: space.pop(name) for name in (*self._own, *values) if name in space}
         try:
             space |= values
@@ -105,6 +117,14 @@ class OrderedLines:
                 space.pop(name, None)
             space |= hidden
         self._ended_lines += 1
+
+    def _path(self, given: object) -> object:
+        if self._files is None:
+            raise Rule.OPTION_CONFLICT.error(
+                f"An earlier kernel may have appended these rows to {given} already.",
+                "Run the cell with --resume.",
+            )
+        return self._files.path_for(given, self.index)
 
     def _check_handled(self) -> None:
         error = sys.exception()

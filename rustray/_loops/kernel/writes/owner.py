@@ -19,6 +19,7 @@ from rustray._base.text import counted, quoted
 from rustray._cells.kernel.replays import is_complete
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.map_owner import saved_runs_of
+from rustray._loops.kernel.writes.appended_files import AppendedFiles
 from rustray._loops.kernel.writes.phases import Event, Phase
 from rustray._loops.kernel.writes.replay import EarlierRun, Replay, RunWrites, rows_of
 from rustray._loops.kernel.writes.second_run import is_result, unwritten_with_files
@@ -71,6 +72,8 @@ class Writes:
         assert isinstance(replay, Replay)
         self._replays.add(state, replay)
         state.loop.use_originals(replay.originals)
+        if replay.plan.has_appends:
+            replay.appended_files = AppendedFiles(state.loop.earlier_rows)
         state.loop.can_write_later = not replay.start.needs_block
         if replay.status.phase is Phase.WAITING:
             state.loop.memory_advice = WAITING.format(change=replay.status.needed_change)
@@ -152,7 +155,9 @@ class Writes:
             elif warning := self._postpone(is_refused=state.report.status is Status.REFUSED):
                 state.set_resume_hint(state.resume_hint._replace(advice=[*state.resume_hint.advice, warning]))
         finally:
-            if not (self._replay.is_in_background or state.is_success or state.report.status is Status.LEFT):
+            # A later line of the cell may fail. Then resume also needs the rows of a success.
+            is_over = state.is_success and self._replay.appended_files is None
+            if not (self._replay.is_in_background or is_over or state.report.status is Status.LEFT):
                 self._save_record()
 
     def _postpone(self, *, is_refused: bool) -> str:
@@ -244,5 +249,5 @@ class Writes:
         if session is not None and self._state.done and not session.link.lost_node:
             # This error must not hide that of the loop. The job reports a store that cannot be written.
             with contextlib.suppress(OSError, RustRayError):
-                record = self._replay.record(self._space)
+                record = self._state.loop.record = self._replay.record(self._space)
                 saved_runs_of(session)(functools.partial(save_written, self._state.run_id, record))

@@ -22,6 +22,7 @@ from rustray._loops.compiler import guesses
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
 from rustray._loops.kernel.notes.slow_lines import LineTimes, ordered_lines, watching
+from rustray._loops.kernel.writes.appended_files import AppendedFiles
 from rustray._loops.kernel.writes.file_order import OrderedFiles
 from rustray._loops.kernel.writes.ordered import OrderedLines
 from rustray._loops.kernel.writes.originals import Originals
@@ -118,6 +119,8 @@ class Footprint:
         The variables that a failed attempt has left with a part of the writes.
     before
         The lengths of the lists and files before the first attempt, or None.
+    has_gap
+        Whether it has passed an iteration without a result.
     """
 
     iterations: int = 0
@@ -125,6 +128,7 @@ class Footprint:
     appended: Collection[str] = ()
     damaged: Collection[str] = ()
     before: Written | None = None
+    has_gap: bool = False
 
 
 class Start(NamedTuple):
@@ -155,6 +159,7 @@ class RunWrites(PendingWrites, ABC):
     file: str = "<loop>"
     status: WriteState = field(default_factory=WriteState)
     footprint: Footprint = field(default_factory=Footprint)
+    appended_files: AppendedFiles | None = None
 
     @property
     def has_begun(self) -> bool:
@@ -173,6 +178,7 @@ class RunWrites(PendingWrites, ABC):
         """Describe the writes for resume, after the run."""
         before = self.footprint.before or Written()
         now = list_lengths(space, before.lists)
+        first = -1 if self.status.has_failed or self.footprint.has_gap else self.footprint.iterations
         return Written(
             iterations=max(self.footprint.iterations, int(self.status.has_failed)),
             lists={name: before.lists[name] for name in now if now[name] > before.lists[name]},
@@ -180,6 +186,7 @@ class RunWrites(PendingWrites, ABC):
             appended=sorted(self.footprint.appended),
             unwritten=self.unwritten,
             has_failed=self.status.has_failed,
+            rows=self.appended_files.record(first) if self.appended_files else {},
         )
 
     def _require_variables(self, rows: LoggedRows, space: Mapping[str, object]) -> None:
@@ -316,6 +323,7 @@ class Replay(RunWrites):
             lists=list_lengths(space, self.plan.growing),
             files=file_lengths(space, self.plan.growing - self.start.new_variables),
             has_database=self.plan.has_database,
+            has_appends=self.plan.has_appends,
         )
 
     def grown(self, space: Mapping[str, object]) -> list[str]:
@@ -370,6 +378,7 @@ class Replay(RunWrites):
                 outside=self.outside,
                 inputs=self.inputs.originals,
                 show_output=rows.state.loop.show_output if plan.body.has_ordered_output else None,
+                files=self.appended_files,
             )
             self._attempt = _Attempt.of(kernel, rows)
             self._note_lengths(data, space)
@@ -517,6 +526,7 @@ class Replay(RunWrites):
         for index, records in enumerate(rows.records, rows.first):
             if records is not None:
                 _write_row(records, writer, kernel, index, rows)
+            footprint.has_gap |= records is None
             footprint.iterations += 1
             if show_output is not None:
                 show_output(index + 1, 0)

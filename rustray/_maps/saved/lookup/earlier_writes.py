@@ -1,4 +1,4 @@
-"""Decides whether a resumed loop would lose results, add them twice, or run an old line. It has no I/O.
+"""Decides whether a resumed loop would lose results, add them twice, or run an old line.
 
 Resume replays the saved writes of all its inputs. That is right only if the variables and files are as they were before
 the earlier attempt, and if the loop still has these inputs and these lines.
@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from rustray._maps.saved.records import PlannedWrites
-from rustray._storage.durable.runs import Written
+from rustray._runtime.fingerprints.files.element_files import size_of
+from rustray._storage.durable.runs import AppendedRows, Written
 
 WRITES_AGAIN = ' "force" writes the finished rows again, as a new run does. So remove these rows first.'
 RUNS_OLD_LINE = ' "force" runs the old line for the saved iterations.'
@@ -28,14 +29,28 @@ def objections_to_writes(
     for line in old_lines:
         if line not in planned.lines:
             objections[f"the line `{line}` has changed"] = RUNS_OLD_LINE
+    if planned.has_appends and written is None:  # its kernel was killed
+        objections["the finished iterations may be in the files to which the loop appends"] = WRITES_AGAIN
     if written and written.iterations:
         places = [f"the file of `{name}`" for name in _longer(planned.files, written.files)]
-        places += written.appended
+        places += [path for path in written.appended if path not in written.rows]
         if planned.has_database:
             places.append("the database")
         for place in places:
             objections[f"the finished iterations are in {place} already"] = WRITES_AGAIN
     return objections
+
+
+def present_rows(written: Written | None) -> dict[str, AppendedRows]:
+    """Return the rows of an attempt that are still in their files. The user or the cell may have begun a file anew."""
+    present = {}
+    for path, rows in written.rows.items() if written else ():
+        size = size_of(path)
+        if size >= rows.size > rows.size_before:
+            present[path] = rows
+        elif size > rows.size_before:
+            present[path] = rows._replace(iterations=-1)
+    return present
 
 
 def _longer(now: dict[str, int], before: dict[str, int]) -> list[str]:

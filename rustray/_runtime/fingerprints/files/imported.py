@@ -48,8 +48,8 @@ def observing_import(module: ModuleType) -> Iterator[None]:
     finally:
         _reads[module] = {}
         for files in batch.elements.values():
-            for observation in observations():
-                observation.files().has_program |= files.has_program
+            for observation in observations() if files.has_program else ():
+                observation.files().start_program()
             for (use, path), stamp in files.stamps(has_unseen_writes=False).items():
                 if use in (Use.READ, Use.PASSED) and stamp not in (MISSING, FOLDER):
                     _reads[module][use, observer.paths.whole(path)] = stamp

@@ -1,6 +1,6 @@
 """Keeps the iterations of a loop from using an *unfinished* file: one that an iteration has begun, and not closed.
 
-A plain loop never meets such a file. Here, its writer may still be running, or RustRay may have killed it.
+A plain loop never meets such a file. Here, its writer may still be running, or it may have died.
 
 1. Before an iteration creates or truncates a file, it leaves a **marker** on its machine. It removes it at its end.
 2. Python has no event for closing a file. So a marker only names a process, and the system knows whether that process
@@ -8,6 +8,7 @@ A plain loop never meets such a file. Here, its writer may still be running, or 
 3. A node asks the same before it kills a worker, and a worker before it interrupts an iteration. Such a file is
    **abandoned**. Its record is in the data folder, where other machines and later runs find it, and counts until the
    file has changed.
+4. After a crash, nobody can ask. So a node regularly removes the markers of closed files, and the others count.
 
 A message from the worker would be simpler. But an iteration often closes a checkpoint, and then fills the memory within
 milliseconds. Markers and records are symbolic links, because `observer` counts the bytes that a process writes.
@@ -16,20 +17,24 @@ milliseconds. Markers and records are symbolic links, because `observer` counts 
 from __future__ import annotations
 
 import contextlib
+import functools
 import glob
 import hashlib
 import os
 import posix
+import time
 from collections.abc import Iterable
 
 from rustray._base.errors import RustRayError
 from rustray._base.system.files import file_version
-from rustray._base.system.processes import is_mapping, is_writing
+from rustray._base.system.processes import is_mapping, is_writing, written_files
 from rustray._runtime.fingerprints.files.events import unobserved
 from rustray._runtime.fingerprints.files.stamps import Use
 from rustray._storage.durable import runs_folder
 
 _MARKERS = "unfinished"
+_OPENING_S = 0.1
+"""A marker precedes the opening of its file."""
 _OPENS_CONTENT = frozenset({Use.READ, Use.UPDATED, Use.APPENDED})
 
 
@@ -50,9 +55,24 @@ def left_open(session_folder: str, pid: int) -> list[str]:
     return [path for path in paths if is_writing(pid, path)]
 
 
-def abandon(session_folder: str, pid: int, paths: Iterable[str]) -> None:
-    """Record the files that an ended worker has `left_open`, and remove its markers. Raises OSError."""
-    for path in paths:
+def unmark_closed(session_folder: str) -> None:
+    """Remove the markers of the files that living workers have closed."""
+    opened_by = time.time() - _OPENING_S
+    files_of = functools.cache(written_files)
+    for marker in _markers_of(session_folder, "*"):
+        with contextlib.suppress(OSError):  # its iteration has just ended
+            if os.lstat(marker).st_mtime < opened_by:
+                files = files_of(int(os.path.basename(marker)))
+                if files is not None and os.path.realpath(marker) not in files:
+                    _remove_marker(marker)
+
+
+def abandon(session_folder: str, pid: int, paths: Iterable[str] | None) -> None:
+    """Record the files that an ended worker has `left_open`, and remove its markers. Raises OSError.
+
+    After a crash, `paths` is None.
+    """
+    for path in map(os.readlink, _markers_of(session_folder, pid)) if paths is None else paths:
         _record(path)
     for marker in _markers_of(session_folder, pid):
         _remove_marker(marker)
@@ -67,7 +87,7 @@ def _record(path: str) -> None:
     os.symlink(str(file_version(path)), record)
 
 
-def _markers_of(session_folder: str, pid: int) -> list[str]:
+def _markers_of(session_folder: str, pid: int | str) -> list[str]:
     return glob.glob(os.path.join(glob.escape(session_folder), _MARKERS, "*", str(pid)))
 
 
@@ -156,6 +176,7 @@ class UnfinishedFiles:
     def _mark(self, path: str) -> None:
         folder = f"{self._folders.markers}/{_key(path)}"
         marker = f"{folder}/{os.getpid()}"
+        self._markers.pop(path, None)  # the node may have removed it
         while path not in self._markers:
             # The last other writer of this file may remove the folder between these calls.
             with contextlib.suppress(FileNotFoundError):
@@ -188,8 +209,8 @@ class UnfinishedFiles:
 
 def _abandoned_error(path: str) -> RustRayError:
     return RustRayError(
-        f"The file {path} is incomplete, because RustRay has stopped the iteration that was writing it. Delete the "
-        "file, and run the cell again with --resume."
+        f"The file {path} may be incomplete, because the iteration that was writing it has crashed or was stopped. "
+        "Delete the file, or `touch` it if it is complete. Then run the cell again with --resume."
     )
 
 

@@ -1,0 +1,160 @@
+"""Ends a run whose elements have used one file in a way that makes the file or a value wrong. It has no I/O.
+
+In a loop, each file is *ordered*, unless `--unordered` names it:
+
+1. No two iterations write it, unless one worker runs them in their order.
+2. An iteration sees the version that it would see in a plain loop.
+
+A map promises no order. So there, and for an unordered file, only lost writes count:
+
+3. No two workers change the same version of a file. With a lock, each of them sees another version.
+4. No two workers use it as a scratch file, and no worker starts it anew while another one appends to it.
+
+`element_files` decides which files are exempt. An iteration that reads a file while another one writes it also fails in
+its worker: see `unfinished`.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import defaultdict
+from collections.abc import Collection
+from typing import NamedTuple
+
+from rustray._integrations.sqlite import Action, Table
+from rustray._maps.loops.rules import Rule
+from rustray._maps.records import Outcome, Piece, Refusal
+from rustray._runtime.fingerprints.files.element_files import FileWrites, Write, is_among
+from rustray._runtime.fingerprints.files.stamps import MISSING, UNKNOWN, Stamps, Use
+
+MAX_FILES = 200_000
+"""The most paths to remember. Beyond it, the record starts again, so that its memory stays bounded."""
+_LOOKS = frozenset({Use.READ, Use.STAT, Use.PASSED})
+OWN_FILES = "Give each input its own file or folder, or its own chunks of a Zarr array."
+
+
+class _Writer(NamedTuple):
+    worker: str
+    write: Write
+
+
+class SharedFiles:
+    """The files that the computed elements of one run have used.
+
+    `unordered` has the paths of that option of a loop, and is None for a map. With `is_serial`, elements never overlap.
+    """
+
+    def __init__(self, unordered: Collection[str] | None, *, is_serial: bool) -> None:
+        self._unordered = unordered
+        self._is_serial = is_serial
+        self.refusal = ""
+        self._writers: dict[str, dict[_Writer, int]] = defaultdict(dict)  # with the index of its last element
+        self._editors: dict[tuple[str, bytes], _Writer] = {}  # by the version that it has seen
+        self._only_writes: dict[str, tuple[int, bytes | None]] = {}
+        """For a file with one writer, its index and the stamp that it has left. A fill has None."""
+        self._readers: dict[str, dict[bytes, tuple[int, int]]] = defaultdict(dict)
+        """The first and the last iteration that have seen a version of a file, and have not written it."""
+        self._table_writers: dict[Table, set[str]] = defaultdict(set)
+        self._dropped: set[Table] = set()
+
+    def add_piece(self, piece: Piece, outcome: Outcome) -> dict[int, Stamps]:
+        """Record computed elements, and return `Piece.files`. Only a loop needs these."""
+        report = outcome.reads
+        if report is None or not report.own:
+            return {}
+        files = {}
+        for position, index in enumerate(piece.indices, piece.offset):
+            stamps = report.own.get(position)
+            if stamps is not None:
+                files[index] = stamps
+                if not (self._is_serial or self.refusal):
+                    self._add(index, report.worker, stamps, report.writes.get(position, FileWrites({})))
+        return {} if self._unordered is None else files
+
+    def _is_ordered(self, path: str) -> bool:
+        return self._unordered is not None and not is_among(path, self._unordered)
+
+    def _add(self, index: int, worker: str, stamps: Stamps, writes: FileWrites) -> None:
+        if len(self._writers) + len(self._editors) + len(self._readers) > MAX_FILES:
+            for record in self._writers, self._editors, self._only_writes, self._readers:
+                record.clear()
+        for path, (write, seen) in writes.files.items():
+            writer = _Writer(worker, write)
+            self._check_writers(path, index, writer)
+            if seen is not None:
+                other = self._editors.setdefault((path, seen), writer)
+                if other.worker != worker and Write.EDITED in (write, other.write):
+                    self._refuse(f"Several workers have changed the file {path} at the same time", OWN_FILES)
+            if path in self._writers:
+                self._only_writes.pop(path, None)
+            elif left := stamps.get((Use.WRITTEN, path)) or stamps.get((Use.UPDATED, path)):
+                self._only_writes[path] = index, None if write is Write.FILLED else left
+            self._writers[path][writer] = index
+            self._check_readers(path)
+        for (use, path), stamp in stamps.items():
+            if use in _LOOKS and stamp != UNKNOWN and path not in writes.files and self._is_ordered(path):
+                first, last = self._readers[path].get(stamp, (index, index))
+                self._readers[path][stamp] = min(first, index), max(last, index)
+                self._check_readers(path)
+        for action, table in writes.tables:
+            self._add_table(worker, action, table)
+
+    def _check_writers(self, path: str, index: int, writer: _Writer) -> None:
+        for other, other_index in self._writers.get(path, {}).items():
+            both = {writer.write, other.write}
+            is_other_worker = other.worker != writer.worker
+            # Only the user of a loop can say that no program reads the file.
+            is_scratch = Write.READ_BACK in both or (Write.BEFORE_PROGRAM in both and self._unordered is None)
+            if is_scratch:
+                if is_other_worker:  # a file such as f"{os.getpid()}.tmp" belongs to one worker
+                    self._refuse(f"Several workers have written and then used the file {path}", OWN_FILES)
+            elif (
+                is_other_worker
+                and Write.APPENDED in both
+                and not both.isdisjoint((Write.REPLACED, Write.BEFORE_PROGRAM))
+            ):
+                self._refuse(
+                    f"One worker has started the file {path} anew, and another has appended to it",
+                    "Create the file and its header first.",
+                )
+            elif (
+                both != {Write.FILLED} and (is_other_worker or index < other_index) and self._is_ordered(path)
+            ):
+                self._refuse(
+                    f"Several iterations have written the file {path} without their order",
+                    f"{OWN_FILES} To append rows in order, do so in the body of the loop. If the order of the writes "
+                    f"does not matter, add --unordered {shlex.quote(path)}",
+                )
+
+    def _check_readers(self, path: str) -> None:
+        if path not in self._only_writes:
+            return
+        writer, left = self._only_writes[path]
+        for stamp, (first, last) in self._readers.get(path, {}).items():
+            if left is None:  # an earlier iteration would have made the same file
+                is_wrong = stamp == MISSING and last > writer
+            else:
+                is_wrong = first < writer if stamp == left else last > writer
+            if is_wrong:
+                self._refuse(
+                    f"One iteration has written the file {path}, and another has used it too early or too late",
+                    "Write to other files than the loop reads. If an iteration needs the one before it, remove --map.",
+                )
+
+    def _add_table(self, worker: str, action: Action, table: Table) -> None:
+        self._table_writers[table].add(worker)
+        if action is Action.DROP:
+            self._dropped.add(table)
+        if table in self._dropped and len(self._table_writers[table]) > 1:
+            self._refuse(
+                f"One worker has dropped the {table}, and another has written to it",
+                "Create the table first. In a loop, you can also open one connection above it.",
+            )
+
+    def _refuse(self, reason: str, remedy: str) -> None:
+        reason += ". So the file may be damaged, and the results may be wrong."
+        if self._unordered is None:
+            refusal = f"{reason} {remedy} The file of a log may be shared, if its name ends in .log."
+        else:
+            refusal = Refusal.of(Rule.SHARED_FILE.error(reason, remedy))
+        self.refusal = self.refusal or refusal
