@@ -207,7 +207,7 @@ class Scope:
             if contents.digest != node.digest or has_other_generators:
                 stale.append(node)
         stale += self.unique
-        replaced = set()
+        replaced: set[int] = set()
         for node, floats in self._own_floats.items():
             replaced.update(map(id, floats))
             states.setdefault(node, node.state)
