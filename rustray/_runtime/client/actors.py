@@ -195,7 +195,8 @@ class ActorChannel:
     def _call_of(self, task: Task) -> Call:
         """Return a call with all that the actor needs to finish it without this process. The caller has the lock."""
         call = task.call()
-        if self.is_lasting and (held := _objects_of(task)):
+        # The cell server is internal. Its runs need their variables after a restart of the kernel.
+        if (self.is_lasting or self.is_internal) and (held := _objects_of(task)):
             call.held = held
             self._actors.sharing.hold_for(self.worker, held)
         if task.retry_exceptions and not self._out_of_order:

@@ -115,14 +115,6 @@ class Sharing:
         """
         return _Lending(self._local, lent, renamed)
 
-    def hold_now(self, refs: Iterable[ObjectRef]) -> None:
-        """Hold lent references now, and not at the end of the task. Then they survive the end of its submitter."""
-        with self._table.lock, self.reading() as holds:
-            for ref in refs:
-                if not ref._entry.held and not ref._entry.owned:
-                    self._table.add_hold(ref._entry)
-                    holds.append(ref._entry.id)
-
     def borrowed(self, lent: list[Entry]) -> list[bytes]:
         """After a task, return the ids of the lent references that this process still uses or has passed on.
 

@@ -160,8 +160,6 @@ class ActorHost:
         elif spec["concurrency"] > 1 or spec["groups"]:
             self._calls = Threads(self, limits)
         self._constructed = False
-        self._early: list[tuple[Submitter, list[Call]]] = []
-        """Concurrent calls that arrived before the constructor had returned."""
         self._unfinished = 0
         self._lock = threading.Lock()
 
@@ -191,21 +189,16 @@ class ActorHost:
         finally:
             self.output.end_of(self.background)
         kept_failures.actor = self.instance if kept_failures.worker else None
-        self._send(ActorConstructed(self.id, self.executor.session.sharing.borrowed(lent) if lent else []))
         self.executor.interruption.current = None
         self.executor.keeps_resources = True
         if not self.spec["asynchronous"]:
             self.context = contextvars.copy_context()
-        if self._calls is None:
-            self._constructed = True
-            return
-        with self._lock:
-            self._constructed = True
-            early, self._early = self._early, []
-        for channel, calls in early:
-            self.take(channel, calls)
-        self._leave_if_idle()
-        self._calls.serve()
+        self._constructed = True
+        # This comes last, because callers connect after it, and concurrent calls start at once.
+        self._send(ActorConstructed(self.id, self.executor.session.sharing.borrowed(lent) if lent else []))
+        if self._calls is not None:
+            self._leave_if_idle()
+            self._calls.serve()
 
     def _create_instance(self, lent: list[Entry]) -> None:
         # This is a separate function, so that the arguments are released before `borrowed` checks refs.
@@ -277,25 +270,13 @@ class ActorHost:
         with self._lock:
             if self.phase >= ActorPhase.ENDED:
                 return True  # the calls fail together with the actor
-            if not self._constructed:
-                self._early.append((channel, calls))
-                return True
             self._unfinished += len(calls)
         self._calls.take(channel, calls)
         return True
 
     def cancel(self, channel: Submitter, number: int) -> bool:
         """Cancel a concurrent call. Return False if the call is not concurrent, or if it cannot be cancelled."""
-        if self._calls is None:
-            return False
-        with self._lock:
-            for sender, calls in self._early:
-                for call in calls:
-                    if sender is channel and call.number == number:
-                        calls.remove(call)
-                        self.answer_cancelled(channel, call)
-                        return True
-        return self._calls.cancel(channel, number)
+        return self._calls is not None and self._calls.cancel(channel, number)
 
     def cancel_abandoned(self) -> None:
         """Cancel the calls that would take something for a caller that has ended. All its other calls run."""
