@@ -251,19 +251,21 @@ def cancel_orphaned_jobs(name: str | None = None) -> list[str]:
         title = cluster_id.rpartition("-")[0]
         if name not in (None, title) or cluster_id in running or _has_process(folder):
             continue
-        left = cancel_left_jobs(str(path))
-        if left is None:
+        try:
+            cancelled = cancel_left_jobs(str(path))
+        except ClusterStartError as error:
+            lines.append(
+                f"The cluster {title!r} may have left Slurm jobs, but {str(error).rstrip('.')}. Check with squeue, or "
+                "stop the cluster again later."
+            )
             continue
-        if left.cancelled:
+        if cancelled:
             lines.append(
-                f"Cancelled the Slurm jobs that the cluster {title!r} had left: {', '.join(left.cancelled)}."
+                f"Cancelled the Slurm jobs that the cluster {title!r} had left: {', '.join(cancelled)}."
             )
-        if left.unconfirmed:
-            lines.append(
-                f"The cluster {title!r} may have left the Slurm jobs {', '.join(left.unconfirmed)}, but "
-                f"{left.problem.rstrip('.')}. Check them with squeue, or stop the cluster again later."
-            )
-        elif all(launch.kind == Slurm.kind for launch in _read_states(folder).values()):
+        if cancelled is not None and all(
+            launch.kind == Slurm.kind for launch in _read_states(folder).values()
+        ):
             shutil.rmtree(folder, ignore_errors=True)
             _remove_secrets(cluster_id)
     return lines

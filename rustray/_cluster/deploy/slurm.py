@@ -11,7 +11,6 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
@@ -132,17 +131,10 @@ def _cancel(known: SlurmJobs, jobs: Sequence[SlurmJob]) -> None:
         known.remove(group)
 
 
-class LeftJobs(NamedTuple):
-    """The ids of a dead cluster's jobs. The `unconfirmed` ones may still exist, because of `problem`."""
+def cancel_left_jobs(jobs_file: str) -> list[str] | None:
+    """Cancel the jobs of a cluster that has no head on this machine, and return their ids.
 
-    cancelled: list[str]
-    unconfirmed: list[str]
-    problem: str
-
-
-def cancel_left_jobs(jobs_file: str) -> LeftJobs | None:
-    """Cancel the jobs of a cluster that has no head on this machine. Return None if it may have one elsewhere.
-
+    Return None if it may have a head elsewhere. Raises ClusterStartError.
     Slurm uses an id again after its counter has wrapped or was reset. So a job is found by the cluster's mark.
     """
     try:
@@ -153,12 +145,9 @@ def cancel_left_jobs(jobs_file: str) -> LeftJobs | None:
     machine = Machine(*known.machine or ("", ""))
     if not (machine.key == here.key or machine.was_rebooted(here)):
         return None  # login nodes can share the runtime folder
-    try:
-        jobs = _find_marked(known)
-        _cancel(known, jobs)
-    except ClusterStartError as error:
-        return LeftJobs([], [job.id for job in known.jobs], str(error))
-    return LeftJobs([job.id for job in jobs], [], "")
+    jobs = _find_marked(known)
+    _cancel(known, jobs)
+    return [job.id for job in jobs]
 
 
 class Slurm(Launcher):

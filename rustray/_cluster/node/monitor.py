@@ -256,10 +256,7 @@ class GpuUsage:
         self._stopped = threading.Event()
 
     def start(self) -> None:
-        try:
-            threading.Thread(target=self._run, name="rustray-gpus", daemon=True).start()
-        except RuntimeError as error:
-            log.warning("GPUs are not measured: %s", error)
+        BackgroundMeasurement("rustray-gpus").start(self._run)
 
     def stop(self) -> None:
         """End the thread after its current measurement."""

@@ -271,11 +271,11 @@ class TestKilledCluster:
         launcher_process.cancel_orphaned_jobs()
         assert set(site.states.values()) == {"CANCELLED"}
 
-    def test_its_jobs_are_named_if_slurm_does_not_answer(self, site: Site) -> None:
+    def test_its_jobs_are_cancelled_later_if_slurm_does_not_answer(self, site: Site) -> None:
         self.submit()
         site.is_down = True
         (line,) = launcher_process.cancel_orphaned_jobs()
-        assert "jobs 1, 2, 3, but Socket timed out." in line
+        assert "may have left Slurm jobs, but Socket timed out." in line
         site.is_down = False
         launcher_process.cancel_orphaned_jobs()
         assert set(site.states.values()) == {"CANCELLED"}
