@@ -1,14 +1,12 @@
 """Finds the strings with which a run may name files: in its code, its variables and its inputs.
 
-`unsent.py` compares them with the files that stay at home. An absolute path into the project gets a note too.
-The results are only notes, so the search has limits.
+`unsent.py` compares them with the files that stay at home. The results are only notes, so the search has limits.
 """
 
 from __future__ import annotations
 
 import dis
 import functools
-import os
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import PurePath
@@ -20,9 +18,6 @@ from rustray._integrations import class_name, package_of
 from rustray._pickling.serialization.bindings import is_code
 from rustray._pickling.serialization.global_names import instructions_of, with_inner
 from rustray._pickling.serialization.modules import is_local
-from rustray._runtime.client.project import AbsolutePath
-from rustray._runtime.project.files import contains_home, is_inside
-from rustray._runtime.project.folders import OUTSIDE, Listing, data_roots
 
 MAX_PARTS = 20
 """So many parts of a tuple, a list or a dict are searched."""
@@ -105,21 +100,3 @@ def _fields_of(value: Any) -> list[object]:
         return _items_of(object.__getattribute__(value, "__dict__"))
     except Exception:  # usually AttributeError, but a proxy may define `__dict__` as a property
         return []
-
-
-def paths_into_project(values: Iterable[object], folder: str) -> list[str]:
-    """Return the absolute paths into the project of a working directory. Each machine has its own home folder."""
-    paths = [os.path.normpath(name) for name in possible_paths(values) if os.path.isabs(name)]
-    if not paths or contains_home(folder):
-        return []
-    (root,) = data_roots(folder)
-    return [path for path in paths if is_inside(path, root.project or folder)]
-
-
-def first_synced(paths: Iterable[str], folder: str, listing: Listing) -> AbsolutePath | None:
-    """Return the first path for which a relative path would help. Any other path may be meant for the server."""
-    for path in paths:
-        _stamp, note = listing.get(path) or listing.get(f"{path}/") or (None, OUTSIDE)
-        if not note:
-            return AbsolutePath(path, os.path.relpath(path, folder))
-    return None

@@ -637,10 +637,8 @@ def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, t
         assert Path("cell.txt").read_text() == "1"
         shown = notebook.run("%%remote\nPath(helper.DATA).exists()")
         assert shown.value == "True" and "relative path" not in shown.text["stderr"]
-        notebook.run(
-            "ROOT = Path.cwd()\ndef has(name):\n    return __import__('os').system(f'test -e {ROOT / name}')"
-        )
-        assert "Use the relative path '.'" in notebook.run("%%remote\nhas('data')").text["stderr"]
+        notebook.run("ROOT = Path.cwd()\ndef has(name):\n    return (ROOT / name).exists()")
+        assert "Use the relative path 'data'" in notebook.run("%%remote\nhas('data')").error
         gate = notebook.make_gate(tmp_path / "gate")
         notebook.run(
             "%%remote -b --map\nfor n in range(4):\n    _ = gate.wait()\n"
@@ -708,15 +706,11 @@ def test_a_replaced_link_leaves_its_old_target(cluster: Cluster, project: Path) 
     assert [path.read_text() for path in project.glob("latest.from-*")] == ["2"]
 
 
-def test_an_absolute_path_into_the_project_gets_one_note(
-    cluster: Cluster, project: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_an_absolute_path_into_the_project_cannot_be_tested(cluster: Cluster, project: Path) -> None:
     rustray.init(cluster.address)
-    for text in "23":
-        Path("data/x.csv").write_text(text)
-        with pytest.raises(MapError, match="does not exist. Tasks run in a copy"):
-            rustray.map(os.path.exists, [project / "data/x.csv"] * 4)
-    assert capsys.readouterr().err.count("A variable or an input has the absolute path") == 1
+    with pytest.raises(RuntimeEnvSetupError, match="Use the relative path 'data/x.csv'"):
+        exists(f"{project}/data/x.csv")
+    assert not exists(f"{project}/only_on_server")
     with pytest.raises(FileNotFoundError, match="Use relative paths"):
         run(f"__import__('numpy').loadtxt('{project}/data/x.csv')")
 

@@ -16,10 +16,7 @@ import pytest
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import folders, git_index, outer_files
 from rustray._runtime.project.destinations import link_advice, may_write
-from rustray._runtime.project.named_inputs import (
-    first_synced,
-    paths_into_project,
-)
+from rustray._runtime.project.named_inputs import possible_paths
 from rustray._runtime.project.outer_files import ProjectScanner
 
 
@@ -294,27 +291,13 @@ def test_through_which_links_files_are_delivered(project: Project) -> None:
         assert may_write(path, roots, project.scanner.repositories) is (name in allowed), name
 
 
-def test_which_absolute_paths_get_advice(project: Project) -> None:
-    project.track("data/a.csv")
-    project.create("data/copied.h5", ".venv/bin/python", "../project-2/a.csv")
-    top = project.top
-
-    def advice(*values: object, folder: str = str(project.working)) -> str:
-        absolute = first_synced(paths_into_project(values, folder), folder, project.scan())
-        return absolute.relative if absolute else ""
-
-    assert advice(top) == ".."
-    assert advice({"files": [f"{top}/data/a.csv"]}) == "../data/a.csv"
-    assert not advice("../data/a.csv", "/scratch/a.csv", "/", f"{top}-2/a.csv", top / "only_on_server")
-    assert not advice(top / "data/copied.h5", top / ".venv/bin/python")
-    assert not advice(top, folder=str(Path.home()))
+def test_which_objects_may_name_paths() -> None:
     own_class = type("Settings", (SimpleNamespace,), {"__module__": "__main__"})
     library_class = type("Image", (SimpleNamespace,), {"__module__": "PIL"})
-    row = next(pandas.DataFrame({"folder": [str(top)]}).iterrows())
-    assert advice(own_class(root=top)) == advice(SimpleNamespace(root=top)) == advice(row) == ".."
-    assert not advice(
-        library_class(source=top), own_class(root="../data"), own_class, pandas.Series([1.5]), object()
-    )
+    row = next(pandas.DataFrame({"folder": ["data"]}).iterrows())
+    for value in Path("data"), {"files": ["data"]}, own_class(root="data"), SimpleNamespace(root="data"), row:
+        assert list(possible_paths([value])) == ["data"]
+    assert not list(possible_paths([library_class(source="data"), own_class, pandas.Series([1.5]), object()]))
 
 
 @pytest.mark.parametrize("file", [".gitignore", "../.config/git/ignore"])
