@@ -56,8 +56,8 @@ class Written(NamedTuple):
     """A change by a task on `host`. None means no file. `before` contains the versions that it may replace.
 
     A task has not seen the content of an ignored file. `supersedes_ns` is the driver's time until which such content
-    is simply an earlier result. It is 0 if the task has appended to the file. `is_through_link` means that the task has
-    opened the broken link of an unsent file, instead of removing or replacing it.
+    is simply an earlier result. `is_through_link` means that the task has opened the broken link of an unsent file,
+    instead of removing or replacing it.
     """
 
     path: str

@@ -80,10 +80,6 @@ def _is_search(frame: FrameType | None) -> bool:
     return False
 
 
-def _keeps_content(flags: int) -> bool:
-    return bool(flags & (os.O_WRONLY | os.O_RDWR)) and not flags & os.O_TRUNC
-
-
 def _counted_error(text: str) -> RuntimeEnvSetupError:
     """Return an error, and report it to the running map."""
     task = current().hooks.running()
@@ -160,11 +156,10 @@ class Guard:
                 path = unquote(urlsplit(path).path) if path.startswith("file:") else path
                 if error := self._error_of_link(path):
                     raise error
-            elif _keeps_content(args[2]):
-                adds_rows = args[2] & os.O_APPEND and not (path.endswith(".log") or is_log_handler(caller))
-                if adds_rows and (error := self._error_of_link(path)):
+            elif args[2] & os.O_APPEND:
+                is_log = path.endswith(".log") or is_log_handler(caller)
+                if not is_log and (error := self._error_of_link(path)):
                     raise error
-                self._copy.note_append(path)
             elif not args[2] & os.O_CREAT and is_users_frame(caller):
                 self._error_of_link(path)  # only to count it, because `open` raises FileNotFoundError itself
         if not is_database and is_users_frame(caller):

@@ -181,10 +181,10 @@ def test_only_earlier_results_leave_the_project(
     gate.open()
     rustray.get(ref)
     assert replaced_files(capsys.readouterr().err) == dict.fromkeys(
-        ["written", "renamed", "continued"], "old"
+        ["written", "renamed", "continued", "appended.log"], "old"
     )
     beside = {path.name.partition(".")[0]: path.read_text() for path in project.glob("data/*.from-*")}
-    assert beside == {"appended": "old", "edited": "mine"}
+    assert beside == {"edited": "mine"}
 
 
 def test_an_unsent_database_keeps_its_rows(cluster: Cluster, project: Path) -> None:
