@@ -135,11 +135,11 @@ def list_sources(rows: Sequence[ListRow]) -> PanelTable:
     return {"rows": {"y": list(range(len(rows))), **texts}, "parts": bar_parts(row.bar for row in rows)}
 
 
-def plot_rows(plot: str, count: int, title_px: int = TITLE_PX, row_px: int = ROW_PX) -> Properties:
+def plot_rows(plot: str, count: int, title_px: int = TITLE_PX) -> Properties:
     """Return the entries of "set" that make space for `count` rows in a plot from `plots.bar_rows`."""
     count = max(1, count)
     return {
-        plot: {"height": count * row_px + title_px},
+        plot: {"height": count * ROW_PX + title_px},
         f"{plot}_y": {"start": count - 0.5, "end": -0.5},
     }
 

@@ -164,7 +164,8 @@ def details_html(query: Querier, target: str) -> str:
     """Return the details for a click. `target` identifies a run, a node, a task, an actor or a group of errors."""
     try:
         if target.startswith(RUN_TARGET):
-            return runs.details_html(query, target.removeprefix(RUN_TARGET))
+            view = runs.read_run(query, target.removeprefix(RUN_TARGET))
+            return view._repr_html_() if view else runs.GONE
         if target.startswith(NODE_TARGET):
             return _workers_html(query, target.removeprefix(NODE_TARGET))
         if is_id(target):

@@ -98,22 +98,22 @@ def set_time_axis(plot: figure, span: float) -> None:
     plot.xaxis.major_label_overrides = {-span: f"−{span / 60:g} min", -span / 2: f"−{half}", 0: "now"}
 
 
-def over_time(title: str, name: str, unit: str = "0[.]0a", end: float = 2.0, height: int = 130) -> figure:
+def over_time(title: str, name: str, unit: str = "0[.]0a", height: int = 130) -> figure:
     """Return an empty plot of the last SPAN_S seconds. `columns.axis` sets the value axis of the plot `name`.
 
-    `unit` is a format of Bokeh's `NumeralTickFormatter`, and `end` the initial end of the value axis.
+    `unit` is a format of Bokeh's `NumeralTickFormatter`.
     """
     plot = bare_plot(
         title,
         height=height,
         x_range=Range1d(start=-SPAN_S, end=0),
-        y_range=Range1d(start=0, end=end, name=f"{name}_y"),
+        y_range=Range1d(start=0, end=2, name=f"{name}_y"),
         min_border_left=50,
         min_border_right=16,
     )
     show_axes(plot)
     set_time_axis(plot, SPAN_S)
-    ticker = FixedTicker(ticks=[0.0, end / 2, end], name=f"{name}_ticks")
+    ticker = FixedTicker(ticks=[0, 1, 2], name=f"{name}_ticks")
     plot.yaxis.ticker = ticker
     plot.ygrid.ticker = ticker
     plot.yaxis.formatter = NumeralTickFormatter(format=unit)

@@ -484,14 +484,12 @@ def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) ->
         function.points.popleft()
 
 
-def _map_row(name: str, progress: MapRow, last_active: float) -> ProgressRow:
-    return ProgressRow(name, **progress, last_active=last_active, is_map=True)
-
-
 def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRow]:
     """Return a row for each map of a function, or else one for its tasks."""
     if function.maps:
-        return [_map_row(name, progress, function.last_active) for progress in function.maps]
+        return [
+            ProgressRow(name, **row, last_active=function.last_active, is_map=True) for row in function.maps
+        ]
     first, ended_first = function.points[0]
     last, ended_last = function.points[-1]
     rate = 0.0
