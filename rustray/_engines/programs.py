@@ -184,9 +184,9 @@ class Programs:
 
     # -- for the executor and the session --------------------------------------------------------------
 
-    def before_task(self) -> None:
-        if program := self._running():
-            program.before_task()
+    def before_task(self) -> str:
+        program = self._running()
+        return program.before_task() if program else ""
 
     def after_task(self, task: Running) -> None:
         channel = cast(EngineChannel, task.channel)

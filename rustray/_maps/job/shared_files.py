@@ -9,6 +9,7 @@ A map promises no order. So there, and for an unordered file, only lost writes c
 
 3. No two workers change the same version of a file. With a lock, each of them sees another version.
 4. No two workers use it as a scratch file, and no worker starts it anew while another one appends to it.
+5. No two machines append to their own copies of it.
 
 `element_files` decides which files are exempt. An iteration that reads a file while another one writes it also fails in
 its worker: see `unfinished`.
@@ -54,6 +55,7 @@ class SharedFiles:
         """For a file with one writer, its index and the stamp that it has left. A fill has None."""
         self._readers: dict[str, dict[bytes, tuple[int, int]]] = defaultdict(dict)
         """The first and the last iteration that have seen a version of a file, and have not written it."""
+        self._copies: dict[str, str] = {}  # for each appended file, the `Running.copy` of its first writer
         self._table_writers: dict[Table, set[str]] = defaultdict(set)
         self._dropped: set[Table] = set()
 
@@ -68,7 +70,9 @@ class SharedFiles:
             if stamps is not None:
                 files[index] = stamps
                 if not (self._is_serial or self.refusal):
-                    self._add(index, report.worker, stamps, report.writes.get(position, FileWrites({})))
+                    writes = report.writes.get(position, FileWrites({}))
+                    self._add(index, report.worker, stamps, writes)
+                    self._check_copies(outcome.copy, writes)
         return {} if self._unordered is None else files
 
     def _is_ordered(self, path: str) -> bool:
@@ -76,7 +80,7 @@ class SharedFiles:
 
     def _add(self, index: int, worker: str, stamps: Stamps, writes: FileWrites) -> None:
         if len(self._writers) + len(self._editors) + len(self._readers) > MAX_FILES:
-            for record in self._writers, self._editors, self._only_writes, self._readers:
+            for record in self._writers, self._editors, self._only_writes, self._readers, self._copies:
                 record.clear()
         for path, (write, seen) in writes.files.items():
             writer = _Writer(worker, write)
@@ -125,6 +129,12 @@ class SharedFiles:
                     f"{OWN_FILES} To append rows in order, do so in the body of the loop. If the order of the writes "
                     f"does not matter, add --unordered {shlex.quote(path)}",
                 )
+
+    def _check_copies(self, copy: str, writes: FileWrites) -> None:
+        for path, (write, _seen) in writes.files.items():
+            is_synced_append = write is Write.APPENDED and not path.startswith("/")
+            if is_synced_append and self._copies.setdefault(path, copy) != copy:
+                self._refuse(f"Machines with their own disks have appended to the file {path}", OWN_FILES)
 
     def _check_readers(self, path: str) -> None:
         if path not in self._only_writes:

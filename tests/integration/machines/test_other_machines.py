@@ -26,7 +26,7 @@ from rustray._cluster.deploy import registry
 from rustray._maps import progress
 from rustray._runtime.client.session import current
 from rustray._runtime.project import files, folders
-from rustray.errors import MapError, RuntimeEnvSetupError
+from rustray.errors import MapError, RuntimeEnvSetupError, RustRayError
 from rustray.testing import Cluster, Host
 from rustray.util import state
 from tests.support import WAIT_S, Gate, eventually
@@ -278,6 +278,31 @@ def test_an_append_does_not_replace_an_ignored_table(cluster: Cluster, project: 
             run(append.format(name), node)
     run("__import__('logging').FileHandler('data/messages.txt').close()")
     assert (Path("data/new.csv").read_text(), Path("sent.csv").read_text()) == ("newnew", "oldnewnew")
+
+
+def test_two_machines_cannot_append_to_one_file(cluster: Cluster, project: Path, tmp_path: Path) -> None:
+    rustray.init(cluster.address)
+
+    def append(name: str, meeting: Path) -> None:
+        meeting.mkdir(exist_ok=True)
+        (meeting / str(os.getpid())).touch()
+        while len(os.listdir(meeting)) < 2:
+            time.sleep(0.01)
+        with open(name.format(os.getpid()), "a") as file:
+            file.write("row\n")
+
+    def on_both(name: str) -> None:
+        meeting = tmp_path / f"meeting-{Path(name).name}"
+        rustray.map(append, [name] * 2, [meeting] * 2, num_cpus=rustray.cluster_resources()["CPU"] / 2)
+
+    for name in "run.log", "{}.csv", str(tmp_path / "shared.csv"):
+        on_both(name)
+    assert (tmp_path / "shared.csv").read_text() == "row\n" * 2
+    for _attempt in range(2):
+        rustray.map(lambda _input: open("one.csv", "a").write("row\n"), range(4), resources={"a": 0.5})
+    assert Path("one.csv").read_text() == "row\n" * 8
+    with pytest.raises(RustRayError, match="their own disks have appended to the file rows.csv"):
+        on_both("rows.csv")
 
 
 def test_one_note_names_the_hidden_files_that_stay(
