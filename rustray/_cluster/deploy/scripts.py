@@ -75,8 +75,10 @@ on_each_machine() {
         gpus=${key#=} names=$(scontrol show hostnames "${machines[$key]%,}")
         if [ ${#machines[@]} = 1 ]; then
             step --nodes=$SLURM_JOB_NUM_NODES --ntasks=$SLURM_JOB_NUM_NODES ${gpus:+--gres=gpu:$gpus} "$@"
-        else  # Slurm 22.05 refuses a --gres above the job's mean, and --gpus is exact only for one machine
-            for name in $names; do step --nodelist=$name --nodes=1 --ntasks=1 ${gpus:+--gpus=$gpus} "$@"; done
+        else
+            # Slurm 22.05 refuses a --gres above the job's mean. In 24.11, a second step with --gpus waits forever.
+            [[ $(srun --version) = *\\ 2[0-2].* ]] && option=--gpus= || option=--gres=gpu:
+            for name in $names; do step --nodelist=$name --nodes=1 --ntasks=1 ${gpus:+$option$gpus} "$@"; done
         fi
     done
     trap 'kill $(jobs -p)' TERM

@@ -65,7 +65,8 @@ def test_a_setup_does_not_wait_for_the_job_itself(tmp_path: Path) -> None:
 
 
 @pytest.mark.linux
-def test_each_machine_gets_its_own_number_of_gpus(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("version", "option"), [("22.05.8", "--gpus="), ("24.11.5", "--gres=gpu:")])
+def test_each_machine_gets_its_own_number_of_gpus(tmp_path: Path, version: str, option: str) -> None:
     machines = {"a[1-2]": "gpu:a100:2(IDX:0,3),tmp:9(CNT:9)", "b": "gpu:a100:2(IDX:0-1)", "c": "gpu:1(IDX:0)"}
     details = "".join(f"  Nodes={names} CPU_IDs=0 Mem=0 GRES={gpus}" for names, gpus in machines.items())
     jobs = f"JobId=70 Nodes=other CPU_IDs=0 Mem=0 GRES=\nJobId=7 JOB_GRES=gpu:7 {details} MinCPUsNode=1"
@@ -73,11 +74,11 @@ def test_each_machine_gets_its_own_number_of_gpus(tmp_path: Path) -> None:
         tmp_path,
         f"export SLURM_GPUS_PER_TASK=1\n{scripts.ON_EACH_MACHINE}\non_each_machine node",
         scontrol=f"case $3 in a*) echo a1 a2 b;; c) echo c;; *) echo '{jobs}';; esac",
-        srun='echo "$9 ${12}$SLURM_GPUS_PER_TASK"',
+        srun=f'[ $1 = --version ] && echo slurm {version} || echo "$9 ${{12}}$SLURM_GPUS_PER_TASK"',
     )
     assert sorted(process.stdout.splitlines()) == [
-        *(f"--nodelist={name} --gpus=2" for name in ("a1", "a2", "b")),
-        "--nodelist=c --gpus=1",
+        *(f"--nodelist={name} {option}2" for name in ("a1", "a2", "b")),
+        f"--nodelist=c {option}1",
     ]
 
 
