@@ -59,6 +59,7 @@ class SimulatedDriver:
         self.welcome = False
         self.actors: dict[bytes, dict[str, Any]] = {}
         self.unacknowledged = 0
+        self._may_leave = True
         self._keys = 0
         self._classes: list[tuple[bytes, dict[str, Any], int]] = []
         node.drivers.append(self)
@@ -146,7 +147,8 @@ class SimulatedDriver:
     # -- random work
 
     def work_for(self, seconds: float) -> None:
-        """Begin to work again after a rest."""
+        """Begin to work again after a rest. The caller checks that the driver survives, so it does not leave."""
+        self._may_leave = False
         self.busy_until = self.loop.time() + seconds
         self.loop.call_soon(self._submit)
         self.loop.call_soon(self._act)
@@ -278,7 +280,7 @@ class SimulatedDriver:
         """Queue long calls of a detached actor, which may still be starting. End before the last of them begins."""
         assert self.session is not None
         for actor, spec in self.actors.items():
-            if spec["detached"] and not self.finishing and self.random.random() < 0.5:
+            if spec["detached"] and self._may_leave and not self.finishing and self.random.random() < 0.5:
                 for _ in range(4):
                     self.session.call(self.channel(actor, spec["handle"]), ("run", 0.5, None), 0, _nothing)
                 self.loop.call_later(self.random.uniform(0.0, 1.2), self.leave)
