@@ -65,7 +65,7 @@ class SimulatedDriver:
         node.drivers.append(self)
         self._connect()
         if until:
-            self.loop.call_at(until, self.leave)
+            self.loop.call_at(until, lambda: self._may_leave and self.leave())
 
     # -- life
 
