@@ -761,7 +761,9 @@ def test_a_credential_in_a_working_dir_needs_a_decision(
     ):
         read_elsewhere("x.csv", working_dir="data")
     assert read_elsewhere("data/x.csv") == "1"
-    assert not any(file.read_bytes() == b"KEY=1" for file in files_of_nodes(project))
+    for file in files_of_nodes(project):
+        with contextlib.suppress(FileNotFoundError):  # a lock file comes and goes
+            assert file.read_bytes() != b"KEY=1"
     (project / "data/.rustrayignore").write_text(line)
     assert read_elsewhere(".env", working_dir="data") == content
     assert read_elsewhere(".settings", working_dir="data") == "hidden"
