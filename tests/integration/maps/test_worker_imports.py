@@ -80,25 +80,20 @@ def test_a_client_in_a_module_needs_ignore(load: Load) -> None:
     assert cached(module.ask, ignore=[name]) == cached(module.ask, ignore=[name]) != cached(module.ask)
 
 
-def test_other_constants_stay_and_are_named_once(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
+def test_whole_numbers_of_an_import_stay_those_of_the_worker(load: Load) -> None:
     module = load(
         textwrap.dedent("""
-        import os, pathlib
-        RUN = pathlib.Path(f"runs/{os.getpid()}")
+        import os
         PARAMS = {"seeds": [os.getpid()]}
-        UNREAD = ASSIGNED = _private = os.getpid()
-        SAME = set("abcdef")
+        ASSIGNED = os.getpid()
 
         def read(x):
-            return PARAMS["seeds"][0], RUN, ASSIGNED, SAME, _private
+            return PARAMS["seeds"][0], ASSIGNED
     """)
     )
     module.ASSIGNED = 0
     rows: list[Any] = everywhere(module.read)
-    assert os.getpid() not in [row[0] for row in rows]
-    printed = printed_until(capsys, "other values")
-    assert printed.count("other values") == 1 and printed.startswith("rustray: ")
-    assert f": `{module.__name__}.RUN`, `{module.__name__}.PARAMS`. If" in printed
+    assert all(seed != os.getpid() and assigned == 0 for seed, assigned in rows)
 
 
 @pytest.mark.parametrize("source", ["numpy.random", "numpy.random.default_rng()"])

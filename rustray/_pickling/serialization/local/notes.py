@@ -6,8 +6,6 @@ from collections.abc import Callable, Iterable
 
 from rustray._base.wire.messages.tasks import ModuleNote
 
-_MAX_NAMES = 8
-
 
 def _discard(_note: ModuleNote) -> None:
     """Only a worker has a driver to send a note to."""
@@ -25,15 +23,4 @@ def left_behind_text(places: Iterable[object], reason: str) -> str:
     return (
         f"Workers do not get the change of {names}, because {reason}. If tasks need it, "
         "make it in a function with @rustray.setup."
-    )
-
-
-def other_constants_text(variables: Iterable[str]) -> str:
-    names = [f"`{variable}`" for variable in variables]
-    if len(names) > _MAX_NAMES:
-        names[_MAX_NAMES:] = [f"{len(names) - _MAX_NAMES} more"]
-    return (
-        f"A worker's import has given other values than your program has: {', '.join(names)}. If they must be "
-        "the same, pass them as arguments, or compute them after the import. If you have edited a file that "
-        "the module reads, reload the module."
     )

@@ -60,12 +60,6 @@ class Reach:
     def may_read(self, value: object) -> bool:
         return self._result is None or id(value) in self._result[1]
 
-    def seems_to_read(self, module: ModuleType, name: str) -> bool:
-        """Guess whether the code reads a variable, only for a note. In a large package, upper-case names count."""
-        if self._result is None:
-            return name.isupper() and len(name) > 1
-        return self._result[0].has_variable(module, name)
-
     def may_call(self, code: CodeType) -> bool:
         if self._result is None:
             return True
