@@ -11,6 +11,7 @@ from rustray._integrations.cloudpickle import by_identity, identity_of
 from rustray._pickling.serialization.hooks import OnArrival
 from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.baseline import changed_states
+from rustray._pickling.serialization.local.contents import is_plain_data
 from rustray._pickling.serialization.local.edits import AttributeEdit, DeleteAttribute
 from rustray._pickling.serialization.local.nodes import Kind
 from rustray._pickling.serialization.local.own_changes import (
@@ -97,8 +98,16 @@ class OutsideWatch:
 
     def _of_modules(self) -> Iterator[tuple[str, list[Change]]]:
         containers = set()
-        for node, place, edit, is_cache, *_rest in changes_since(self._modules):
-            if is_cache and place.names[-1] not in self._written:
+        changes = changes_since(self._modules)
+        # A result may look like a cache. All come back or none, so that no flag arrives without its model.
+        caches = [
+            change.edit.value if isinstance(change.edit, AttributeEdit) else change.node.value
+            for change in changes
+            if change.is_cache
+        ]
+        do_caches_stay = not is_plain_data(caches)
+        for node, place, edit, is_cache, *_rest in changes:
+            if is_cache and do_caches_stay and place.names[-1] not in self._written:
                 continue
             if isinstance(edit, DeleteAttribute):
                 yield (
