@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from rustray._base.errors import ActorNotFoundError, OptionError, SessionError, UnsupportedError
+from rustray._base.errors import ActorNotFoundError, OptionError, UnsupportedError
 from rustray._base.model.ids import WORKSPACE_PREFIX, ClientNumber
 from rustray._base.wire.messages.client_node import AskDriver
 from rustray._base.wire.messages.queries import EndPeek, ListWorkerLoads, Peek
@@ -59,6 +59,8 @@ def peek(target: Any, expression: str) -> Any:
     ------
     OptionError
         The work has ended, or the expression has failed. The work does not get this error.
+    SessionError
+        The process of the work has ended during the peek.
     UnsupportedError
         The work cannot pause, because several threads run its code. Or the cluster is a Ray or Dask cluster.
 
@@ -140,15 +142,12 @@ class _Peeking(ThreadPoolExecutor):
     def __exit__(self, *_error: object) -> None:
         self._has_ended = True
         self.shutdown(wait=False, cancel_futures=True)
-        for worker in self._asked.copy():
-            self._end(worker)
+        if self._session.ended is None:
+            for worker in self._asked.copy():
+                self._session.send(AskDriver(0, EndPeek(self._key), worker))
 
     def each(self, function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
         return list(self.map(function, items) if len(items) > 1 else map(function, items))
-
-    def _end(self, worker: ClientNumber) -> None:
-        if self._session.ended is None:
-            self._session.send(AskDriver(0, EndPeek(self._key), worker))
 
     def _note(self, kind: str, text: str) -> None:
         if time.monotonic() > self._began + NOTE_S and kind not in self._notes and not self._has_ended:
@@ -164,11 +163,7 @@ class _Peeking(ThreadPoolExecutor):
         )
         while not self._has_ended:
             query = Peek(self._key, task, name, self._expression, time.monotonic() - began)
-            try:
-                answer = self._session.requests.ask_worker(worker, query, on_delay)
-            except SessionError:
-                self._session.check_open()
-                return None  # the worker has ended
+            answer = self._session.requests.ask_worker(worker, query, on_delay)
             if answer.ref:
                 return answer.element, core.get(serialization.deserialize(answer.ref))
             if not answer.line:

@@ -45,6 +45,7 @@ class Edits:
         spaces = (function.__globals__ for function in _functions_of(cls))
         self._space = next(spaces, {"__name__": "__main__", "__builtins__": builtins})
         self._arrived = self._hashes()
+        self._owners = {id(self._space), *map(id, classes.received_classes())}
         self._lock = threading.Lock()
         self._loading = threading.Lock()
         self.pending = deque[tuple[dict[ClientNumber, int], Callable[[], None]]]()
@@ -88,12 +89,16 @@ class Edits:
     ) -> None:
         before = {(id(one.owner), one.key): one for one in self._variables()}
         hashes = self._hashes()
-        changed = {key for key, digest in hashes.items() if digest != self._arrived.get(key, b"")}
+        # A class that has arrived since the last switch counts as unchanged.
+        changed = {
+            key for key in hashes if key[0] in self._owners and hashes[key] != self._arrived.get(key, b"")
+        }
         self._space.update(
             {name: new for name, new in variables.items() if (id(self._space), name) not in changed}
         )
         update_classes()
         self._arrived = {key: digest for key, digest in self._hashes().items() if key not in changed}
+        self._owners.update(map(id, classes.received_classes()))
         for key, variable in before.items():
             # An equal value also stays, because an attribute of the actor may be the same object.
             is_equal = self._arrived.get(key, b"") == hashes[key]

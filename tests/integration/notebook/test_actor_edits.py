@@ -84,6 +84,14 @@ def test_later_calls_get_the_new_code_and_the_state_stays(editor: Editor) -> Non
     assert editor.get("index.evaluate.remote('globals')") == "(1, 2, 1, ['a'], 1, 'words')"
 
 
+def test_a_class_that_an_edit_has_brought_takes_the_next_edit(editor: Editor) -> None:
+    editor.start()
+    for size in 1, 2:
+        editor.notebook.run(f"class Settings:\n    SIZE = {size}")
+        editor.run(("old", f"{size} {{Settings.SIZE}}"))
+        assert editor.get("index.describe.remote()") == f"'{size} {size} 1'"
+
+
 def test_without_an_edit_nothing_changes(editor: Editor) -> None:
     editor.start()
     editor.notebook.run("SCALE = 2")

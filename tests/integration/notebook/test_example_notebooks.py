@@ -20,6 +20,7 @@ EXPECTED = {
     "models": "largest difference from one process is below 1e-5: True",
     "named_values": "restored: {'first': 0.9, 'second': 0.4} 499999500000",
     "objects": "the node is dead, but the value is available",
+    "steer": "Kept hasty",
     "sweep": "39 from the cache, 1 computed",
     "quickstart": "[5, 10]",
     "tour": "32 of 32 done",  # the final text of the progress bar

@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.errors import OptionError, UnsupportedError
+from rustray.errors import OptionError, SessionError, UnsupportedError
 from tests.support import WAIT_S, Gate, eventually, tick
 from tests.support.fixtures import cluster_fixture
 
@@ -96,6 +96,14 @@ def test_the_work_survives_a_bad_expression(gate: Gate, expression: str, message
         rustray.peek(ref, expression)
     before = rustray.peek(ref, "step")
     eventually(lambda: rustray.peek(ref, "step") > before)
+    gate.open()
+    assert rustray.get(ref) == 1.0
+
+
+def test_a_peek_that_ends_its_worker_is_not_repeated(gate: Gate) -> None:
+    ref = started(count_up, gate)
+    with pytest.raises(SessionError):
+        rustray.peek(ref, "__import__('os')._exit(1)")
     gate.open()
     assert rustray.get(ref) == 1.0
 

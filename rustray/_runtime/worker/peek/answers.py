@@ -101,10 +101,8 @@ class Peeks:
         ended.wait(COPY_S)  # `ref` keeps the value until the caller has its own hold
 
     def _is_wanted(self, query: Peek, task: Running) -> bool:
-        return task_id(task.channel.client, task.number).startswith(query.task) and query.name in (
-            "",
-            task.name,
-        )
+        has_name = query.name in ("", task.name)
+        return has_name and task_id(task.channel.client, task.number).startswith(query.task)
 
     def _copy(
         self, text: str, expression: Expression, pause: Pause, task: Running | None, ended: threading.Event
