@@ -36,9 +36,7 @@ def columns_of(rows: list[Any]) -> dict[str, Sequence[Any]]:
     if issubclass(kind, dict) and len(last) <= MAX_KEYS:
         keys = [key for key in dict.fromkeys(chain(*rows)) if type(key) is str][:MAX_KEYS]
         return {f"[{key!r}]": [dict.get(row, key) for row in rows] for key in keys}
-    if fields := getattr(kind, "_fields", None) or getattr(kind, "__dataclass_fields__", None):
-        return {f".{name}": [getattr(row, name) for row in rows] for name in fields}
-    if (kind in (list, tuple) or len(_shape(last) or ()) == 1) and len(last) <= MAX_ROW:
+    if (issubclass(kind, list | tuple) or len(_shape(last) or ()) == 1) and len(last) <= MAX_ROW:
         return {f"[:, {at}]": [row[at] for row in rows] for at in range(len(last))}
     return {"": rows}
 

@@ -15,12 +15,10 @@ from rustray._runtime.worker.stacks import is_own, locals_of
 
 MAX_VISITS = 1000
 MAX_CHILDREN = 100
-MAX_ITEMS = 8
-"""The search also looks into this many last items of a list, such as the callbacks of a training."""
 MAX_OBJECTS = 30
 MAX_DEPTH = 3
 MAX_FRAMES = 12
-_LEAVES = type, ModuleType, FunctionType, str, bytes, int, float, set, type(None)
+_LEAVES = type, ModuleType, FunctionType, str, bytes, int, float, tuple, set, type(None)
 
 
 def find_lists(space: dict[str, Any], stack: Sequence[FrameType]) -> Iterator[tuple[str, list[Any]]]:
@@ -38,12 +36,9 @@ def find_lists(space: dict[str, Any], stack: Sequence[FrameType]) -> Iterator[tu
         seen.add(id(value))
         if kind is list:
             yield name, value
-        if depth == MAX_DEPTH or len(queue) > MAX_VISITS:
+        if kind is list or depth == MAX_DEPTH or len(queue) > MAX_VISITS:
             continue
-        if kind in (list, tuple):
-            first = max(0, len(value) - MAX_ITEMS)
-            parts = [(f"[{at}]", part) for at, part in enumerate(value[first : first + MAX_ITEMS], first)]
-        elif issubclass(kind, dict):
+        if issubclass(kind, dict):
             entries = list(islice(dict.items(value), MAX_CHILDREN))
             parts = [(f"[{key!r}]", part) for key, part in entries if type(key) in (str, int, float)]
         elif gc.is_tracked(value) and (objects := objects + 1) <= MAX_OBJECTS:

@@ -23,8 +23,8 @@ from rustray._runtime.worker.time_limits import frame_of
 FIRST_S = 1.0
 """A shorter cell pays nothing."""
 SCAN_S = 2.0
-NUMBERS_PER_SCAN = 200_000
-"""Reading this many plain numbers takes about 0.5 % of `SCAN_S`. What a scan does not use remains for later scans."""
+NUMBERS_PER_SCAN = 40_000
+"""Reading this many plain numbers takes at most 0.5 % of `SCAN_S`."""
 ROW_COST = 4
 """A number in a row or in a tensor counts as this many plain numbers."""
 
@@ -74,7 +74,6 @@ class CurveWatch:
         self._space = space
         self._lengths: dict[int, int] = {}  # by the id of each list of the last scan
         self._growing: dict[int, GrowingList] = {}
-        self._credit = NUMBERS_PER_SCAN
         self._curves = Curves({}, is_partial=False)
 
     def scan(self, stack: Sequence[FrameType]) -> Curves | None:
@@ -96,24 +95,20 @@ class CurveWatch:
                 self._growing[id(items)] = GrowingList(name, items)
 
     def _read(self, lists: list[GrowingList]) -> Curves | None:
-        """A list that grows too fast for the credit is only sampled. The plots then say so."""
+        """A list that grows too fast is only sampled. The plots then say so."""
         costs = {}
         for growing in lists:
             # The cell changes its lists meanwhile, and their items may have any form. That must not end the cell.
             with contextlib.suppress(Exception):
                 costs[growing] = growing.unread_cost()
-        self._credit += NUMBERS_PER_SCAN
-        step = 1 + sum(costs.values()) // self._credit
-        self._credit -= sum(costs.values()) // step
+        step = 1 + sum(costs.values()) // NUMBERS_PER_SCAN
         before = self._curves
         curves = before.points.copy()
         for growing in costs:
             with contextlib.suppress(Exception):
-                columns = growing.read(step)
-                has_only_counters = all(map(is_counter, columns.values()))
-                for key, points in columns.items():
+                for key, points in growing.read(step).items():
                     name = shortened(growing.name + key)
-                    is_wanted = has_only_counters or not is_counter(points)
+                    is_wanted = not (key and is_counter(points))
                     if name in curves or (is_wanted and len(curves) < MAX_CURVES):
                         curves[name] = points
         self._curves = Curves(curves, is_partial=before.is_partial or step > 1)

@@ -6,9 +6,8 @@ import ast
 import contextlib
 import itertools
 import os
+import sys
 import time
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
@@ -24,12 +23,10 @@ from rustray._runtime.api.explain import Map, explain
 from rustray._runtime.api.explanation import Explanation
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current
-from rustray._runtime.console import cells
 
 POLL_S = 0.2
 NOTE_S = 2.0
 """A peek that waits for longer says why."""
-MAX_AT_ONCE = 64
 OWNER_DIGITS = 12
 """The id of a task begins with the number of its owner."""
 _ENDED = "done", "failed", "cancelled", "ended", "dead", "infeasible", "unknown"
@@ -80,12 +77,11 @@ def peek(target: Any, expression: str) -> Any:
         target = cell if isinstance(cell, ObjectRef | Map) else target
     if type(target).__name__ == "Workspace":  # this module cannot import the class
         target = target.name
-    targets = (isinstance(target, str) and _actors_named(target)) or [target]
-    with _Peeking(session, expression) as peeking:
-        if isinstance(target, Map):
-            return peeking.of_map(target)
-        values = peeking.each(peeking.of_one, targets)
-        return values if len(values) > 1 else values[0]
+    peeking = _Peeking(session, expression)
+    if isinstance(target, Map):
+        return peeking.of_map(target)
+    values = list(map(peeking.of_one, (isinstance(target, str) and _actors_named(target)) or [target]))
+    return values if len(values) > 1 else values[0]
 
 
 def _checked(expression: str) -> str:
@@ -125,80 +121,66 @@ def _running_work(target: Any) -> Explanation:
     return found
 
 
-class _Peeking(ThreadPoolExecutor):
-    """One call of `peek`. Its threads ask several workers at once. Its end releases all workers."""
+class _Peeking:
+    """One call of `peek`."""
 
     def __init__(self, session: Session, expression: str) -> None:
-        super().__init__(MAX_AT_ONCE, "rustray-peek")
         self._session = session
         self._expression = expression
-        self._key = os.urandom(8)
-        self._asked: set[ClientNumber] = set()
-        self._has_ended = False
         self._began = time.monotonic()
-        self._write = cells.writer()
         self._notes: set[str] = set()
 
-    def __exit__(self, *_error: object) -> None:
-        self._has_ended = True
-        self.shutdown(wait=False, cancel_futures=True)
-        if self._session.ended is None:
-            for worker in self._asked.copy():
-                self._session.send(AskDriver(0, EndPeek(self._key), worker))
-
-    def each(self, function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
-        return list(self.map(function, items) if len(items) > 1 else map(function, items))
-
     def _note(self, kind: str, text: str) -> None:
-        if time.monotonic() > self._began + NOTE_S and kind not in self._notes and not self._has_ended:
+        """Print each kind of reason once."""
+        if time.monotonic() > self._began + NOTE_S and kind not in self._notes:
             self._notes.add(kind)
-            self._write("stderr", f"rustray: peek waits. {text}\n")
+            print(f"rustray: peek waits. {text}", file=sys.stderr)
 
-    def _ask(self, worker: ClientNumber, task: str, name: str = "") -> tuple[int | None, Any] | None:
-        """Return the running element and the value, or None if the worker does not run this task."""
+    def _ask(self, worker: ClientNumber, task: str, name: str = "") -> dict[int | None, Any]:
+        """Return the value by its running element, or nothing if the worker does not run this task."""
+        key = os.urandom(8)
         began = time.monotonic()
-        self._asked.add(worker)
-        on_delay: Callable[[], Any] = partial(
-            self._note, "", "Compiled code holds the GIL, or the expression takes long."
-        )
-        while not self._has_ended:
-            query = Peek(self._key, task, name, self._expression, time.monotonic() - began)
-            answer = self._session.requests.ask_worker(worker, query, on_delay)
-            if answer.ref:
-                return answer.element, core.get(serialization.deserialize(answer.ref))
-            if not answer.line:
-                break
-            self._note(answer.line, f"The work is at {answer.line}, and pauses only in your own code.")
-            on_delay = bool  # later attempts take longer
-        return None
+        on_delay = partial(self._note, "delay", "The worker has not paused yet, or it is copying the value.")
+        try:
+            while True:
+                query = Peek(key, task, name, self._expression, time.monotonic() - began)
+                answer = self._session.requests.ask_worker(worker, query, on_delay)
+                if answer.ref:
+                    return {answer.element: core.get(serialization.deserialize(answer.ref))}
+                if not answer.line:
+                    return {}
+                self._note(answer.line, f"The work is at {answer.line}, and pauses only in your own code.")
+        finally:
+            self._session.send(AskDriver(0, EndPeek(key), worker))
 
     def of_one(self, target: Any) -> Any:
-        while not self._has_ended:
+        while True:
             work = _running_work(target)
             worker = work.facts.get("actor_worker") or work.facts.get("worker")
             if worker and work.state in ("running", "alive") and (found := self._ask(worker, work.task)):
-                return found[1]
+                return found.popitem()[1]
             self._note(work.state, work.text)
             time.sleep(POLL_S)
 
     def of_map(self, results: Any) -> dict[str, Any]:
         """Ask each worker that has a lease for the map's function. The owner's report names only its oldest tasks."""
         state = results._state
-        while not state.has_ended:
-            for owner in {task[:OWNER_DIGITS] for task, _element in state.report.tasks}:
-                name = state.layout.name
-                loads = self._session.requests.query(ListWorkerLoads())
-                loads = [load for load in loads if load["function"] == name and not load["suspended"]]
-                if any(load["actor"] for load in loads):
-                    raise UnsupportedError(f"peek cannot pause {name}, because its inputs run as coroutines.")
-                workers = [load["worker"] for load in loads]
-                answers = self.each(partial(self._ask, task=owner, name=name), workers)
-                found = {element: value for element, value in filter(None, answers) if element is not None}
-                names = {element: state.name_of(element) for element in sorted(found)}
-                if len(set(names.values())) < len(names):
-                    names = {element: f"{name} position={element}" for element, name in names.items()}
-                if names:
-                    return {name: found[element] for element, name in names.items()}
+        name = state.layout.name
+        found: dict[Any, Any] = {}
+        while not found:
+            if state.has_ended:
+                raise OptionError(f"Only running work has variables to peek at. {name} has ended.")
             self._note("idle", "No input is running.")
             time.sleep(POLL_S)
-        raise OptionError(f"Only running work has variables to peek at. {state.layout.name} has ended.")
+            tasks = state.report.tasks
+            for load in self._session.requests.query(ListWorkerLoads()):
+                if load["function"] == name and load["actor"]:
+                    raise UnsupportedError(f"peek cannot pause {name}, because its inputs run as coroutines.")
+                if load["function"] == name and tasks and not load["suspended"]:
+                    found |= self._ask(load["worker"], tasks[0][0][:OWNER_DIGITS], name)
+            found.pop(None, None)  # a worker between two inputs
+        values = {}
+        for element in sorted(found):
+            label = state.name_of(element)
+            values[f"{label} position={element}" if label in values else label] = found[element]
+        return values

@@ -13,11 +13,10 @@ import builtins
 import gc
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from types import FunctionType
 
 from rustray._base.errors import OptionError
-from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages.queries import EditActor
 from rustray._pickling import serialization
 from rustray._pickling.serialization import classes
@@ -48,8 +47,8 @@ class Edits:
         self._owners = {id(self._space), *map(id, classes.received_classes())}
         self._lock = threading.Lock()
         self._loading = threading.Lock()
-        self.pending = deque[tuple[dict[ClientNumber, int], Callable[[], None]]]()
-        """Each switch, with the last call of each caller that still gets the old code."""
+        self.pending = deque[tuple[EditActor, Callable[[], None]]]()
+        """The loaded edits, each with its switch."""
 
     def _variables(self) -> Iterator[Variable]:
         """Yield the global variables, and the attributes of the notebook's classes that are not methods."""
@@ -64,8 +63,8 @@ class Edits:
     def _hashes(self) -> dict[tuple[int, str | int], bytes | None]:
         return {(id(one.owner), one.key): value_hash(one.value) for one in self._variables()}
 
-    def load(self, edit: EditActor, queued: Iterable[tuple[ClientNumber, int]]) -> None:
-        """Load an edit, and let the head keep it for restarts. The `queued` calls come before it."""
+    def load(self, edit: EditActor) -> None:
+        """Load an edit, and let the head keep it for restarts."""
         with self._loading:
             earlier = [code for code in gc.get_referrers(self._space) if type(code) is FunctionType]
             variables: dict[str, object] = {}
@@ -75,13 +74,15 @@ class Edits:
             except Exception as error:
                 raise OptionError(str(error) if type(error) is OptionError else repr(error)) from None
             current().requests.query(edit.restart)
-            last_calls = dict(sorted([*queued, (edit.editor, edit.last_call)]))
-            self.pending.append((last_calls, lambda: self._switch(variables, update_classes, earlier)))
+            self.pending.append((edit, lambda: self._switch(variables, update_classes, earlier)))
 
     def before_call(self, task: Running) -> None:
         with self._lock:
-            while self.pending and task.number > self.pending[0][0].get(task.channel.client, -1):
-                self.pending[0][1]()
+            while self.pending:
+                edit, switch = self.pending[0]
+                if task.channel.client == edit.editor and task.number <= edit.last_call:
+                    break
+                switch()
                 self.pending.popleft()  # only now may the calls in other threads pass
 
     def _switch(

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import linecache
 import threading
-import traceback
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from types import FrameType
@@ -23,6 +22,7 @@ from rustray._runtime.client.records import Running
 from rustray._runtime.client.session import current
 from rustray._runtime.client.streams import ObjectRefGenerator
 from rustray._runtime.worker.executor import arguments_text
+from rustray._runtime.worker.stacks import stack_of
 from rustray._runtime.worker.time_limits import current_frames
 
 MAX_STACKS = 100
@@ -34,8 +34,7 @@ def read_stacks(coroutines: Iterable[object]) -> Stacks:
     """`coroutines` are the calls of an actor with async methods."""
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     stacks = [
-        (names.get(ident, f"thread {ident}"), [frame for frame, _line in traceback.walk_stack(inner)][::-1])
-        for ident, inner in current_frames().items()
+        (names.get(ident, f"thread {ident}"), stack_of(inner)) for ident, inner in current_frames().items()
     ]
     stacks += [("", list(_frames_of(coroutine))) for coroutine in islice(coroutines, MAX_STACKS)]
     tasks: dict[str, TaskView] = {}

@@ -9,13 +9,18 @@ from collections.abc import Sequence
 from rustray._base.model.previews import Preview
 from rustray._base.model.runs import Run
 from rustray._base.text import clock, colours
-from rustray._maps.preview.axes import is_logarithmic
+from rustray._maps.preview.axes import LOG_RATIO
 from rustray._ui.dashboard.columns import PanelTable, columns, count_value, note, values
 from rustray._ui.dashboard.overview_tables import RUN_TARGET
 from rustray._ui.dashboard.readers import AnswerReader
 
 EMPTY = "No curves yet. Each list of numbers that grows in a %%remote cell appears here."
 Cells = Sequence[tuple[Run, bytes]]
+
+
+def _scale(numbers: Sequence[float]) -> str:
+    """Only the extremes decide, so that the axis does not change back and forth."""
+    return "log" if 0 < LOG_RATIO * min(numbers, default=0) <= max(numbers) else "linear"
 
 
 class CellCurves(AnswerReader[Cells]):
@@ -44,7 +49,7 @@ class CellCurves(AnswerReader[Cells]):
                 lines.append((*look, name, xs, ys, xs[-1], ys[-1]))
                 gaps += [(*look, name, x) for x, y in zip(xs, ys, strict=True) if y is None]
                 numbers[name] += [y for y in ys if y is not None]
-        scales = ((name, "log" if is_logarithmic(ys) else "linear") for name, ys in numbers.items())
+        scales = ((name, _scale(ys)) for name, ys in numbers.items())
         common = "cell", "color", "target"
         self._table: PanelTable = {
             "values": values(count_value("cells", "Cells", len(cells))),

@@ -348,10 +348,9 @@ def curve_plot(scale: str, sources: Sources) -> LayoutDOM:
     plot.xaxis.ticker = BasicTicker(desired_num_ticks=4, min_interval=1)
     lines = plot.multi_line("xs", "ys", source=sources["lines"], color="color", line_width=2)
     ends = plot.scatter("x", "y", source=sources["lines"], color="color", size=7)
-    marks = plot.vspan(x="x", source=sources["gaps"], line_color="color", line_dash="dotted", line_width=2)
+    plot.vspan(x="x", source=sources["gaps"], line_color="color", line_dash="dotted", line_width=2)
     plot.add_tools(TapTool(renderers=[lines, ends]))
     add_tooltip(plot, lines, [("", "@cell"), ("index", "$snap_x{0,0}"), ("value", "$snap_y")])
-    add_tooltip(plot, marks, [("", "@cell"), ("NaN or infinite at", "@x{0,0}")])
     return plot
 
 

@@ -55,12 +55,10 @@ def test_a_saved_run_has_the_end_of_its_curves(notebook: Notebook, tmp_path: Pat
     assert notebook.run(LAST_NUMBERS).value == "{'losses': 77.0}"
 
 
-def test_each_rank_of_a_workspace_has_curves_and_a_stop_keeps_them(
-    notebook: Notebook, tmp_path: Path
-) -> None:
+def test_a_workspace_has_curves_and_a_stop_keeps_them(notebook: Notebook, tmp_path: Path) -> None:
     notebook.make_gate(tmp_path / "gate")
     cell = notebook.start(TRAIN.format("-w pair --ranks 2"))
-    notebook.read(lambda message: len(plotted(message["content"].get("data", {}).get("text/html", ""))) == 2)
+    wait_for_plots(notebook, ["losses"])
     notebook.interrupt()
     (page,) = notebook.finish(cell).html.values()
-    assert sorted(plotted(page)) == ["losses", "losses (rank 1)"]
+    assert plotted(page) == ["losses"]

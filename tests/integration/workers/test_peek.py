@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.errors import OptionError, SessionError, UnsupportedError
+from rustray.errors import OptionError, SerializationError, SessionError, UnsupportedError
 from tests.support import WAIT_S, Gate, eventually, tick
 from tests.support.fixtures import cluster_fixture
 
@@ -84,7 +84,6 @@ def test_an_expression_may_change_the_work(gate: Gate) -> None:
         ("1 / 0", "ZeroDivisionError"),
         ("stepp", "NameError.*'step'"),
         ("sys.exit(3)", "SystemExit"),
-        ("threading.Lock()", r"peek at repr\("),
         ("step = 1", r"globals\(\).update"),
         ("(step := 1)", r"globals\(\).update"),
         ("sum(__import__('itertools').count())", "given up after 10 s"),
@@ -98,6 +97,13 @@ def test_the_work_survives_a_bad_expression(gate: Gate, expression: str, message
     eventually(lambda: rustray.peek(ref, "step") > before)
     gate.open()
     assert rustray.get(ref) == 1.0
+
+
+def test_a_value_without_a_pickle_is_refused(gate: Gate) -> None:
+    ref = started(count_up, gate)
+    with pytest.raises(SerializationError, match="lock"):
+        rustray.peek(ref, "threading.Lock()")
+    assert rustray.peek(ref, "rate") == 1.0
 
 
 def test_a_peek_that_ends_its_worker_is_not_repeated(gate: Gate) -> None:

@@ -10,10 +10,8 @@ from concurrent.futures import Future, wait
 from types import FrameType
 from weakref import WeakValueDictionary
 
-from rustray._base.errors import OptionError, SerializationError, UnsupportedError
-from rustray._base.errors.task_error import Frame, user_stack
+from rustray._base.errors import OptionError, UnsupportedError
 from rustray._base.model.ids import task_id
-from rustray._base.text.code import line_of
 from rustray._base.wire.messages.queries import EndPeek, Peek, PeekAnswer
 from rustray._base.wire.messages.tasks import Peeked
 from rustray._pickling import serialization
@@ -23,7 +21,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.worker.peek.expression import READERS, Expression, variables_of
 from rustray._runtime.worker.peek.pause import POLL_S, Pause, is_waiting, main_stack
 from rustray._runtime.worker.stacks import is_own, stack_of
-from rustray._runtime.worker.time_limits import current_frames, raise_in_thread
+from rustray._runtime.worker.time_limits import current_frames, line_at, raise_in_thread
 
 FIRST_ATTEMPT_S = 2.5
 ATTEMPT_S = 10.0
@@ -34,12 +32,6 @@ LIMIT_S = 10.0
 """The longest time for which an expression may hold up the work."""
 COPY_S = 120.0
 """The same for the copy of its value. The copy then waits as long for its caller, which may have ended."""
-
-
-def _line(stack: list[FrameType]) -> str:
-    return line_of(
-        user_stack([Frame(one.f_code.co_filename, one.f_lineno or 0, one.f_code.co_name) for one in stack])
-    )
 
 
 def _other_threads() -> set[FrameType]:
@@ -56,7 +48,7 @@ def _other_threads() -> set[FrameType]:
 def _refuse_threads(busy: set[FrameType]) -> None:
     if busy:
         raise UnsupportedError(
-            f"peek cannot pause this work, because a further thread runs at {_line(stack_of(busy.pop()))}. "
+            f"peek cannot pause this work, because a further thread runs at {line_at(busy.pop())}. "
             "A copy could mix several states. Let the code itself copy the value, for example in a method of the actor."
         )
 
@@ -92,7 +84,7 @@ class Peeks:
             if ended.is_set() or (query.task and task is None):
                 return answer(PeekAnswer())
             if not pause.stack:
-                return answer(PeekAnswer(line=_line(main_stack()) or "its start"))
+                return answer(PeekAnswer(line=line_at(main_stack()[-1]) or "its start"))
             element = None if task is None else task.element
             ref = self._copy(query.expression, expression, pause, task, ended)
             self._session.sharing.share([ref])
@@ -128,7 +120,9 @@ class Peeks:
             with contextlib.suppress(KeyboardInterrupt):
                 try:
                     value.set_result(expression.evaluate(variables))
-                    stored.set_result(self._store(value.result(), text))
+                    stored.set_result(
+                        self._session.writer.put_pickled(serialization.serialize(value.result(), text))
+                    )
                 except Exception as error:
                     stored.set_exception(error.with_traceback(None))
 
@@ -152,9 +146,3 @@ class Peeks:
         if not pause.stack:
             raise OptionError("The work was interrupted during the peek.")
         return ref
-
-    def _store(self, value: object, text: str) -> ObjectRef:
-        try:
-            return self._session.writer.put_pickled(serialization.serialize(value, text))
-        except SerializationError as error:
-            raise OptionError(f"{error}\nTo see it as text, peek at repr({text}).") from None

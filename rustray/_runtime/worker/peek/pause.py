@@ -119,8 +119,8 @@ class Pause:
         self._loops: dict[tuple[FrameType, int], float] = {}  # each with the time from which it will do
         for frame in frames[first:]:
             for start in _loops_around(frame):
-                due = self._began + LOOP_S * len(self._loops)
-                self._loops[frame, start] = due if _is_direct(frame) else max(due, monotonic() + CALLBACK_S)
+                began = self._began if _is_direct(frame) else monotonic() + CALLBACK_S
+                self._loops[frame, start] = began + LOOP_S * len(self._loops)
         self._lines_due = self._began + LINE_S * bool(self._loops)
 
     def __enter__(self) -> Pause:

@@ -54,18 +54,12 @@ STYLES = {
         for step in range(6):
             rows.append({"step": step, "loss": 1 / (1 + step), "phase": f"part {step}"}); scan()""",
     "pairs[:, 1]": "pairs = []\nfor step in range(6):\n    pairs.append((step, 1 / (1 + step))); scan()",
-    "log.loss": """
+    "log[:, 1]": """
         import collections
         Row = collections.namedtuple("Row", "epoch loss")
         log = []
         for step in range(6):
             log.append(Row(step, 1 / (1 + step))); scan()""",
-    "states.loss": """
-        import dataclasses
-        State = dataclasses.make_dataclass("State", ["loss"], slots=True)
-        states = []
-        for step in range(6):
-            states.append(State(1 / (1 + step))); scan()""",
     "trainer.losses": """
         class Trainer:
             def __init__(self):
@@ -75,16 +69,16 @@ STYLES = {
                     self.losses.append(1 / (1 + step)); scan()
         trainer = Trainer()
         trainer.fit()""",
-    "callbacks[0].seen": """
+    "callback.seen": """
         class Record:
             __slots__ = ["seen"]
             def __init__(self):
                 self.seen = []
             def __call__(self, loss):
                 self.seen.append(loss)
-        callbacks = [Record()]
+        callback = Record()
         for step in range(6):
-            callbacks[0](1 / (1 + step)); scan()""",
+            callback(1 / (1 + step)); scan()""",
 }
 
 
