@@ -89,8 +89,9 @@ def _checked(expression: str) -> str:
         if not isinstance(ast.parse(expression.strip(), mode="eval").body, ast.NamedExpr):
             return expression.strip()
     raise OptionError(
-        f"peek needs a Python expression as a string, but got {expression!r}. To assign a variable of a cell, use "
-        'globals().update(NAME=VALUE). For an attribute, use setattr(OBJECT, "NAME", VALUE).'
+        f"peek needs a Python expression as a string, but got {expression!r}. To assign a global variable, use "
+        'globals().update(NAME=VALUE). For an attribute, use setattr(OBJECT, "NAME", VALUE). '
+        "A local variable of a function cannot be assigned."
     )
 
 

@@ -14,10 +14,13 @@ import gc
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
+from inspect import unwrap
 from types import FunctionType
+from typing import Any
 
 from rustray._base.errors import OptionError
 from rustray._base.wire.messages.queries import EditActor
+from rustray._integrations.functools import MEMOISED
 from rustray._pickling import serialization
 from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.bindings import Bindings, Variable, is_code
@@ -34,6 +37,21 @@ def _functions_of(cls: type) -> list[FunctionType]:
     bindings.add(cls)
     functions = (code for code in bindings.code.values() if type(code) is FunctionType)
     return [function for function in functions if function.__globals__.get("__name__") == "__main__"]
+
+
+def _state_of(value: Any) -> object:
+    """A function has a state too: its cache, its attributes, its defaults and its closure."""
+    if type(value) is MEMOISED:
+        return value, value.cache_info().currsize
+    if type(value) is FunctionType:
+        return value, vars(value), value.__defaults__, value.__closure__
+    return value
+
+
+def _is_edit_of(new: Any, old: Any) -> bool:
+    """Return whether these are two versions of one function. An edited function begins without the old state."""
+    is_same = type(old) in (FunctionType, MEMOISED) and old.__qualname__ == getattr(new, "__qualname__", "")
+    return is_same and classes.code_digest("", [unwrap(old)]) != classes.code_digest("", [unwrap(new)])
 
 
 class Edits:
@@ -61,7 +79,7 @@ class Edits:
                     yield Variable(cls, name, value)
 
     def _hashes(self) -> dict[tuple[int, str | int], bytes | None]:
-        return {(id(one.owner), one.key): value_hash(one.value) for one in self._variables()}
+        return {(id(one.owner), one.key): value_hash(_state_of(one.value)) for one in self._variables()}
 
     def load(self, edit: EditActor) -> None:
         """Load an edit, and let the head keep it for restarts."""
@@ -93,6 +111,11 @@ class Edits:
         # A class that has arrived since the last switch counts as unchanged.
         changed = {
             key for key in hashes if key[0] in self._owners and hashes[key] != self._arrived.get(key, b"")
+        }
+        changed -= {
+            (id(self._space), name)
+            for name, new in variables.items()
+            if _is_edit_of(new, self._space.get(name))
         }
         self._space.update(
             {name: new for name, new in variables.items() if (id(self._space), name) not in changed}

@@ -92,6 +92,23 @@ def test_a_class_that_an_edit_has_brought_takes_the_next_edit(editor: Editor) ->
         assert editor.get("index.describe.remote()") == f"'{size} {size} 1'"
 
 
+def test_a_function_keeps_its_state_until_it_is_edited(editor: Editor) -> None:
+    editor.source = """%%actor index --name NAME --get-if-exists
+class Counts:
+    def add(self):
+        database().append(0)
+        return "old", len(database()), count()"""
+    helpers = (
+        "import functools\n@functools.cache\ndef database(): return {}\n"
+        "def make(n=0):\n    def count():\n        nonlocal n\n        return (n := n + 1)\n"
+        "    return count\ncount = make()"
+    )
+    for start, word, result in ("[]", "old", "1, 1"), ("[]", "new", "2, 2"), ("[0] * 9", "new", "10, 3"):
+        editor.notebook.run(helpers.format(start))
+        editor.run(("old", word))
+        assert editor.get("index.add.remote()") == f"('{word}', {result})"
+
+
 def test_without_an_edit_nothing_changes(editor: Editor) -> None:
     editor.start()
     editor.notebook.run("SCALE = 2")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import queue
 import sys
 import threading
@@ -206,6 +207,19 @@ def test_work_under_a_tracer_is_refused(gate: Gate) -> None:
         rustray.peek(started(traced, gate), "step")
 
 
+def test_a_peek_leaves_the_dict_of_locals_alone(gate: Gate) -> None:
+    def fit(gate: Gate, rate: float = 1.0) -> list[str]:
+        config = locals()
+        rate = count_up(gate, rate / 2)
+        return [*config, str(config["rate"])]
+
+    ref = started(fit, gate)
+    with contextlib.suppress(UnsupportedError):  # before Python 3.13
+        rustray.peek(ref, "step")
+    gate.open()
+    assert rustray.get(ref) == ["gate", "rate", "1.0"]
+
+
 class Pair:
     def __init__(self) -> None:
         self.left = self.right = 0
@@ -279,6 +293,7 @@ def test_a_map_gives_a_value_for_each_running_input_and_cannot_be_changed(gate: 
     results = rustray.map(lambda rate: count_up(gate, rate), [0.1, 0.2, 0.3], block=False)
     gate.wait_for_waiters(3)
     rates = rustray.peek(results, "round(settings['rate'], 1)")
+    assert len(rustray.peek(results, "{'text': f'{step}', 'is_late': step > 5}")) == 3
     assert sorted(rates.values()) == [0.1, 0.2, 0.3]
     assert all(str(rate) in name for name, rate in rates.items())
     for expression, message in [

@@ -78,7 +78,7 @@ class Peeks:
             while not ended.wait(POLL_S) and not pause.check() and time.monotonic() < deadline:
                 if pause.is_refused:
                     raise UnsupportedError(
-                        "peek cannot pause this work, because a debugger or a tracer follows it."
+                        "peek cannot pause this work. A tracer follows it, or a running function uses locals()."
                     )
             task = next((task for task in self._tasks() if self._is_wanted(query, task)), None)
             if ended.is_set() or (query.task and task is None):
@@ -107,7 +107,7 @@ class Peeks:
         if task is not None and expression.may_change(variables):
             if task.is_in_map:
                 raise OptionError(
-                    "In a loop or a map, peek takes only names, attributes, subscripts, arithmetic, and the functions "
+                    "In a loop or a map, peek takes only names, attributes, subscripts, operators, and the functions "
                     f"{', '.join(READERS)}. Anything else could change results that are saved."
                 )
             task.may_be_changed = True

@@ -16,20 +16,8 @@ from rustray._runtime.worker.stacks import is_own, locals_of
 READERS = "len", "min", "max", "sum", "sorted", "abs", "round", "float", "repr", "type"
 """The built-in functions that change nothing."""
 _CONSUMERS = "min", "max", "sum", "sorted", "any", "all", "list", "set", "tuple"
-_READING = (
-    ast.Expression
-    | ast.Name
-    | ast.Attribute
-    | ast.Subscript
-    | ast.Slice
-    | ast.Constant
-    | ast.Tuple
-    | ast.BinOp
-    | ast.UnaryOp
-    | ast.operator
-    | ast.unaryop
-    | ast.Load
-)
+_CHANGING = ast.comprehension, ast.Starred, ast.In, ast.NotIn, ast.NamedExpr, ast.keyword
+"""Besides calls, these may use up an iterator, assign, or call a function as in `key=f`."""
 _OPERAND = "__peek_operand__"
 
 
@@ -58,8 +46,10 @@ class Expression:
 
     def may_change(self, variables: dict[str, Any]) -> bool:
         readers = set(READERS) - variables.keys()
-        return not all(
-            ast.unparse(node.func) in readers if isinstance(node, ast.Call) else isinstance(node, _READING)
+        return any(
+            ast.unparse(node.func) not in readers
+            if isinstance(node, ast.Call)
+            else isinstance(node, _CHANGING)
             for node in self._nodes
         )
 

@@ -10,6 +10,7 @@ from rustray._base.model import ids
 from rustray._base.wire.messages.client_node import Publish
 from rustray._base.wire.messages.queries import EditActor, ReplaceActorCode
 from rustray._base.wire.messages.specs import HandleSpec
+from rustray._integrations.functools import MEMOISED
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.classes import code_digest
 from rustray._pickling.serialization.snapshot import EditedClass
@@ -31,7 +32,8 @@ def edition_of(cls: type, source: str, arguments: str) -> str:
     bindings = Bindings()
     bindings.add(cls)
     for variable in bindings.variables:  # the list grows during the loop
-        bindings.add(type(variable.value))
+        kind = type(variable.value)
+        bindings.add(variable.value.__wrapped__ if kind is MEMOISED else kind)
     whole = code_digest(source.strip() + arguments, bindings.code.values())
     return f"{whole} {code_digest(arguments, [vars(kind).get('__init__') for kind in cls.__mro__])}"
 

@@ -201,7 +201,9 @@ def test_a_scan_keeps_no_deleted_variable_alive() -> None:
 @pytest.mark.parametrize(
     "body",
     [
-        "seen = locals(); scan(); assert seen['rate'] == 0.5",
+        "seen = locals(); rate = 0.1; scan(); assert seen == {'rate': 0.5}",
+        "seen = vars(); rate = 0.1; scan(); assert seen == {'rate': 0.5}",
+        "seen = (lambda: sys._getframe(1).f_locals)(); scan(); assert seen['rate'] == 0.5",
         "sys.setprofile(lambda *_: scan()); abs(1); sys.setprofile(None); assert rate == 0.5",
     ],
 )
