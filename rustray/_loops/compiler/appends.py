@@ -13,9 +13,18 @@ from collections.abc import Collection
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import find_uses
 from rustray._loops.compiler import guesses
-from rustray._loops.compiler.codegen import PATH_NAME, load
+from rustray._loops.compiler.codegen import PATH_NAME
 from rustray._loops.compiler.scope import BodyScope
-from rustray._loops.compiler.syntax import called_name, calls_in, expression_at, head_of, names_in, replaced
+from rustray._loops.compiler.syntax import (
+    called_name,
+    calls_in,
+    expression_at,
+    head_of,
+    load,
+    names_in,
+    replaced,
+    store,
+)
 from rustray._runtime.fingerprints.files.element_files import is_among, is_of_user, short_path
 
 
@@ -46,7 +55,7 @@ class Appends:
         self.paths: set[str] = set()
         self._handles: set[str] = set()  # the variables with open files, and with writers for them
         self._blocks: dict[ast.stmt, list[ast.stmt]] = {}
-        for call in calls_in(*scope.statements):
+        for call in scope.calls:
             modes = [keyword.value for keyword in call.keywords if keyword.arg == "mode"]
             modes += call.args[:2] if called_name(call) in guesses.RESOURCES else ()
             path = _path_in(call)
@@ -110,7 +119,7 @@ class Appends:
             name = f"__cell_file_{name}__"
             body = [_with_name(line, name) for line in body]
         closing = ast.Expr(expression_at(opening, f"{name}.close()"))
-        lines = ast.Assign([ast.Name(name, ast.Store())], opening), ast.Try(body, [], [], [closing])
+        lines = ast.Assign([store(name)], opening), ast.Try(body, [], [], [closing])
         return [ast.fix_missing_locations(ast.copy_location(line, opening)) for line in lines]
 
 

@@ -13,7 +13,7 @@ from rustray._integrations import class_name
 from rustray._integrations.registry import integration
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.reach import Reach
-from rustray._loops.compiler.syntax import chain_of, replaced, root_of
+from rustray._loops.compiler.syntax import chain_of, load, replaced, root_of
 
 _DATA_FRAME = "pandas.DataFrame", "pandas.core.frame.DataFrame"
 
@@ -27,7 +27,7 @@ class ReadColumns(NamedTuple):
 
     def replacements(self) -> list[tuple[ast.expr, ast.expr]]:
         hidden = columns_name(self.name)
-        return [(read, ast.copy_location(ast.Name(hidden, ast.Load()), read)) for read in self.reads]
+        return [(read, ast.copy_location(load(hidden), read)) for read in self.reads]
 
 
 class _Access(NamedTuple):

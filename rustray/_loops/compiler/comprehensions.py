@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from rustray._base.errors import LoopRefused
 from rustray._base.text.hidden_names import input_name, local_name, result_name, with_user_names
 from rustray._cells.options import RemoteOptions
-from rustray._loops.compiler.syntax import blocks_of, names_in
+from rustray._loops.compiler.syntax import blocks_of, load, names_in, store, variables_in
 from rustray._loops.worker.aliases import all_objects
 from rustray._maps.loops.rules import Rule
 
@@ -80,7 +80,7 @@ def _lowered(
         for generator in expression.generators:
             if variables is not outer:
                 yield from _lowered(generator.iter, target, variables, with_inner=True)
-            variables = tuple(dict.fromkeys([*variables, *(name.id for name in names_in(generator.target))]))
+            variables = tuple(dict.fromkeys([*variables, *variables_in(generator.target)]))
         for item in ast.iter_child_nodes(expression):
             if isinstance(item, ast.expr):
                 yield from _lowered(item, target, variables, with_inner=True)
@@ -102,19 +102,19 @@ def _lower(expression: Expression, target: str, outer: tuple[str, ...]) -> Compr
     inner = copy.deepcopy(expression)
     if isinstance(inner, ast.SetComp):  # the order of a set depends on the order in which it gets its items
         inner = ast.copy_location(ast.ListComp(inner.elt, inner.generators), inner)
-    method = ast.Attribute(ast.Name(result, ast.Load()), "extend" if kind is list else "update", ast.Load())
+    method = ast.Attribute(load(result), "extend" if kind is list else "update", ast.Load())
     first = inner.generators[0]
     loop = ast.For(first.target, first.iter, [ast.Expr(ast.Call(method, [inner], []))], [])
 
-    variables = [name.id for name in names_in(loop.target)]
+    variables = variables_in(loop.target)
     for name in names_in(loop.target):
         name.id = input_name(name.id)
     for name in names_in(loop.iter):
         if name.id in outer:
             name.id = local_name(name.id)
     hidden = {**{name: local_name(name) for name in outer}, **{name: input_name(name) for name in variables}}
-    one_input = ast.Tuple([ast.Name(name, ast.Load()) for name in hidden.values()], ast.Load())
-    first.target = ast.Tuple([ast.Name(name, ast.Store()) for name in hidden], ast.Store())
+    one_input = ast.Tuple([load(name) for name in hidden.values()], ast.Load())
+    first.target = ast.Tuple([store(name) for name in hidden], ast.Store())
     first.iter = ast.List([one_input], ast.Load())
     return Comprehension(
         expression, ast.fix_missing_locations(ast.copy_location(loop, expression)), result, outer
@@ -155,17 +155,17 @@ def collecting(comprehension: Comprehension, space: dict[str, Any]) -> Iterator[
             error.__notes__ = list(map(with_user_names, error.__notes__))
         raise
     finally:
-        for name in comprehension.result, *(name.id for name in names_in(comprehension.loop.target)):
+        for name in comprehension.result, *variables_in(comprehension.loop.target):
             space.pop(name, None)
 
 
 def _check_closures(comprehension: Comprehension, container: object) -> None:
     """Refuse `[lambda: x for x in xs]`. Its functions share one `x` in plain Python, but would each have their own."""
     expression = comprehension.expression
-    own = {name.id for name in names_in(*(generator.target for generator in expression.generators))}
+    own = set(variables_in(*(generator.target for generator in expression.generators)))
     own.update(comprehension.outer)
     bodies = [node.body for node in ast.walk(expression) if isinstance(node, ast.Lambda)]
-    captured = own.intersection(name.id for name in names_in(*bodies))
+    captured = own.intersection(variables_in(*bodies))
     if not captured:
         return
     for value in all_objects([container]).values():

@@ -13,7 +13,7 @@ from rustray._cells.code.carried_variables import depending_on
 from rustray._integrations import class_name, package_of
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.scope import BodyScope, member
-from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of
+from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of, variables_in
 from rustray._pickling.serialization.global_names import attribute_chains
 
 
@@ -47,7 +47,7 @@ def _names_figure(call: ast.Call, varying: set[str]) -> bool:
     if ast.unparse(call.func).endswith("figure"):
         numbers += call.args[:1]
     numbers = [number for number in numbers if ast.unparse(number) != "None"]
-    return bool(numbers) and varying.isdisjoint(name.id for name in names_in(*numbers))
+    return bool(numbers) and varying.isdisjoint(variables_in(*numbers))
 
 
 class Drawing:
@@ -65,7 +65,7 @@ class Drawing:
 
     def __init__(self, scope: BodyScope) -> None:
         self._scope = scope
-        calls = {call: _of_pyplot(scope.function(call)) for call in calls_in(*scope.statements)}
+        calls = {call: _of_pyplot(scope.function(call)) for call in scope.calls}
         varying = depending_on(set(scope.targets), scope.uses)
         for call, functions in calls.items():
             if functions & guesses.OPENS_FIGURE and _names_figure(call, varying):

@@ -21,7 +21,7 @@ from rustray._loops.compiler import guesses
 from rustray._loops.compiler.effects import Effects, Weight
 from rustray._loops.compiler.locate import Candidate, has_await
 from rustray._loops.compiler.scope import BodyScope, Variables
-from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of, write_of
+from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of, write_of, writes_in
 from rustray._pickling.serialization.global_names import with_inner
 from rustray._values.overlaps import is_array
 
@@ -78,7 +78,7 @@ class Workload:
     def collects(self) -> bool:
         """Return whether the iterations add to a variable."""
         scope = self._scope
-        written = {write.root.id for write in map(write_of, self._nodes) if write}
+        written = {write.root.id for write in writes_in(self._nodes)}
         return bool(written - scope.own) or any(carried_uses(scope.uses, scope.assigned))
 
     def _is_quick(self, call: ast.Call) -> bool:

@@ -47,7 +47,7 @@ from rustray._loops.compiler.locate import (
     target_names,
 )
 from rustray._loops.compiler.scope import Variables
-from rustray._loops.compiler.syntax import names_in, replaced
+from rustray._loops.compiler.syntax import replaced, variables_in
 from rustray._maps.loops.rules import Rule
 
 
@@ -127,7 +127,7 @@ def options_in(
         return options
     private = [local_name(name) if name in function.variables else name for name in options.private]
     hidden = set(map(local_name, function.variables))
-    of_comprehensions = {name.id for name in names_in(*function.statements)}
+    of_comprehensions = set(variables_in(*function.statements))
     known = hidden | of_comprehensions | space.keys()
     map_options = dict(options.map_options)
     if ignored := map_options.get("ignore"):

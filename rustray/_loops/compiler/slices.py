@@ -27,7 +27,8 @@ from rustray._integrations.random_numbers import is_generator
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.reach import Reach
 from rustray._loops.compiler.scope import BodyScope
-from rustray._loops.compiler.syntax import replaced, write_of
+from rustray._loops.compiler.syntax import key_parts, load, replaced, writes_in
+from rustray._loops.worker.snapshots import contents_of
 from rustray._pickling.serialization.random_generators import is_global
 from rustray._values.inventory import has_identity, objects_in, without_values
 from rustray._values.overlaps import Parts, parts_in
@@ -57,9 +58,9 @@ def _with_inputs_as_keys(scope: BodyScope) -> list[ast.stmt]:
     stores = Counter(
         node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
     )
-    keys = (part for node in nodes if isinstance(node, ast.Subscript) for part in _parts(node.slice))
+    keys = (part for node in nodes if isinstance(node, ast.Subscript) for part in key_parts(node.slice))
     inputs = [
-        (key, ast.copy_location(ast.Name(input_name(key.id), ast.Load()), key))
+        (key, ast.copy_location(load(input_name(key.id)), key))
         for key in keys
         if isinstance(key, ast.Name) and stores[key.id] == 1 and input_name(key.id) in scope.targets
     ]
@@ -74,7 +75,7 @@ def may_change_items(effects: Effects) -> set[str]:
     for node in top_level(_with_inputs_as_keys(scope)):
         match node:
             case ast.Subscript(ast.Name(name), key):
-                if all(isinstance(part, ast.Name) and part.id in scope.targets for part in _parts(key)):
+                if all(isinstance(part, ast.Name) and part.id in scope.targets for part in key_parts(key)):
                     indexed.add(name)
             case ast.Call(ast.Name("len"), [ast.Name(name)]):
                 measured.add(name)
@@ -85,9 +86,7 @@ def may_change_items(effects: Effects) -> set[str]:
         if type(value) not in _CONTAINERS:
             if name in measured and of_inputs.has_view_of(value):
                 names.add(name)
-        elif items := without_values(
-            list(islice(value.values() if isinstance(value, dict) else value, _SAMPLE))
-        ):
+        elif items := without_values(list(islice(contents_of(value), _SAMPLE))):
             if name not in indexed or _can_be_inputs(items):
                 names.add(name)
     return names
@@ -128,7 +127,7 @@ def prove_sliced(name: str, effects: Effects, all_inputs: AllInputs) -> Sliced |
         node.id for node in nodes if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)
     }
     indexes = set(scope.targets) - assigned - scope.uses.binds
-    of_writes = {write.root for write in map(write_of, nodes) if write}
+    of_writes = {write.root for write in writes_in(nodes)}
     has_only_writes = bool(uses) and of_writes.issuperset(use.value for use in uses)  # these need no proof
     if name in assigned or has_only_writes or not (uses or lengths):
         return None
@@ -167,10 +166,6 @@ def _is_name(node: ast.expr, name: str) -> bool:
     return isinstance(node, ast.Name) and node.id == name
 
 
-def _parts(key: ast.expr) -> list[ast.expr]:
-    return key.elts if isinstance(key, ast.Tuple) else [key]
-
-
 def _position(index: Any, length: int) -> int | None:
     """Return the same number for both names of an item, such as 3 and -1. Return None if the index names no item."""
     is_number = isinstance(index, Integral) and not isinstance(index, bool)
@@ -182,7 +177,7 @@ def _position(index: Any, length: int) -> int | None:
 
 def _of_container(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs) -> Sliced | None:
     key = uses.nodes[0].slice
-    names = list(map(uses.index_in, _parts(key)))
+    names = list(map(uses.index_in, key_parts(key)))
     if not (names and all(names)) or any(ast.dump(node.slice) != ast.dump(key) for node in uses.nodes):
         return None
     rewriter = _ItemRewriter(uses)
@@ -283,7 +278,7 @@ def _of_array(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs) ->
     for node in uses.nodes:
         replacements.append((node.value, uses.item(node, ast.Load())))
         replacements += [
-            (_parts(node.slice)[axis], ast.copy_location(ast.Constant(0), node)) for axis in axes
+            (key_parts(node.slice)[axis], ast.copy_location(ast.Constant(0), node)) for axis in axes
         ]
     return Sliced(replaced(statements, replacements), list(views.values()))
 
@@ -291,7 +286,7 @@ def _of_array(uses: _Uses, statements: list[ast.stmt], all_inputs: AllInputs) ->
 def _indexed_axes(node: ast.Subscript, uses: _Uses) -> dict[int, str]:
     """Return {1: "j"} for `a[:, j]`. After any other index, such as a mask, the axis of a position is not known."""
     axes = {}
-    for axis, part in enumerate(_parts(node.slice)):
+    for axis, part in enumerate(key_parts(node.slice)):
         if name := uses.index_in(part):
             axes[axis] = name
         elif not isinstance(part, ast.Slice):

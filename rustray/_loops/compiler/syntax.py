@@ -51,6 +51,14 @@ def replaced(node: Any, replacements: Iterable[tuple[object, object]]) -> Any:
     return copy.deepcopy(node, {id(old): new for old, new in replacements})
 
 
+def load(name: str) -> ast.expr:
+    return ast.Name(name, ast.Load())
+
+
+def store(name: str) -> ast.Name:
+    return ast.Name(name, ast.Store())
+
+
 def expression_at(place: ast.AST, source: str) -> ast.expr:
     """Return a new expression that a traceback shows as the node `place`."""
     expression = ast.parse(source, mode="eval").body
@@ -135,6 +143,16 @@ def names_in(*nodes: ast.AST) -> list[ast.Name]:
     return sorted(names, key=lambda name: name.lineno)
 
 
+def variables_in(*nodes: ast.AST) -> list[str]:
+    """Return `names_in` as texts."""
+    return [name.id for name in names_in(*nodes)]
+
+
+def key_parts(key: ast.expr) -> list[ast.expr]:
+    """Return `i` and `j` for the key of `grid[i, j]`."""
+    return key.elts if isinstance(key, ast.Tuple) else [key]
+
+
 def chain_of(node: ast.expr) -> list[ast.expr]:
     """Return `v`, `v.loc` and `v.loc[k]` for the last of these, or [] if it does not begin with a variable."""
     if isinstance(node, ast.Name):
@@ -175,9 +193,7 @@ def _item(node: ast.expr) -> _Item | None:
             indexer in INDEXERS
         ):
             pass
-        case ast.Subscript(value=container, slice=key):
-            pass
-        case ast.Call(func=ast.Attribute(value=container, attr="setdefault"), args=[key, *_]):
+        case ast.Subscript(container, key) | ast.Call(ast.Attribute(container, "setdefault"), [key, *_]):
             pass
         case _:
             return None
@@ -196,6 +212,10 @@ def write_of(node: ast.AST) -> Write | None:
             if method in COLLECTING_METHODS and (item := _item(receiver)):
                 return Write(node, item.root, item.keys)
     return None
+
+
+def writes_in(nodes: Iterable[ast.AST]) -> Iterator[Write]:
+    return filter(None, map(write_of, nodes))
 
 
 def values_of(write: ast.stmt) -> list[ast.expr]:
@@ -254,8 +274,8 @@ class _TargetSplitter(ast.NodeTransformer):
             return ast.Starred(self._temporaries(target.value), ast.Store())
         name = f"{_PART_PREFIX}{self._count}__"
         self._count += 1
-        self._later.append(ast.copy_location(ast.Assign([target], ast.Name(name, ast.Load())), target))
-        return ast.Name(name, ast.Store())
+        self._later.append(ast.copy_location(ast.Assign([target], load(name)), target))
+        return store(name)
 
     def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
         return node

@@ -12,7 +12,7 @@ from rustray._integrations import package_of
 from rustray._integrations.mlflow import active_run_name
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.scope import BodyScope, member
-from rustray._loops.compiler.syntax import called_name, calls_in, chain_of, root_of
+from rustray._loops.compiler.syntax import called_name, chain_of, root_of
 from rustray._pickling.serialization.global_names import attribute_chains, code_names
 from rustray._pickling.serialization.modules import is_local
 
@@ -46,7 +46,7 @@ class Tracking:
         self._in_helpers: dict[str, set[_Use]] = {}
         if not self._common:
             return
-        calls = calls_in(*scope.statements)
+        calls = scope.calls
         uses = {use for call in calls for use in self._direct(call)}
         for name in {use.name for use in scope.uses.all}:
             self._in_helpers[name] = _uses_in(scope.search(name).functions)

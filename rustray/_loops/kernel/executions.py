@@ -37,7 +37,7 @@ from rustray._loops.compiler.functions import called_functions, outer_variables,
 from rustray._loops.compiler.names import BetterName
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.compiler.sites import CellSites, Site
-from rustray._loops.compiler.syntax import names_in, write_of
+from rustray._loops.compiler.syntax import names_in, variables_in, writes_in
 from rustray._loops.kernel.surroundings import with_hooks
 from rustray._loops.kernel.writes.unaliased import is_progress_bar
 from rustray._maps.failures import label
@@ -136,7 +136,7 @@ class Identities:
             own.update(map(local_name, site.function.variables))
         lines = with_hooks(lines, [(site.loop.node, "None")])
         search = ReadSearch(self._space, {}, hidden=[site.function_name])
-        search.add_names(variable.id for variable in names_in(*lines))
+        search.add_names(variables_in(*lines))
         # Any line that has an object may change it.
         changeable = {variable for variable in search.names if _is_data(self._space.get(variable))}
         return _Parts(
@@ -164,7 +164,7 @@ def _arguments(site: Site) -> list[str]:
     comprehension = site.loop.comprehension
     inputs = comprehension.expression.generators[0].iter if comprehension else site.loop.statement.iter
     used = {name.id for name in set(names_in(body)).difference(names_in(inputs))}
-    used -= {write.root.id for write in map(write_of, ast.walk(body)) if write}
+    used -= {write.root.id for write in writes_in(ast.walk(body))}
     return list(filter(used.__contains__, map(local_name, parameters)))
 
 

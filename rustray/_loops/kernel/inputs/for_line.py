@@ -32,7 +32,7 @@ from rustray._integrations.iterables import Wrapper
 from rustray._integrations.registry import describe_iterable, find_wrapper, integration
 from rustray._loops.compiler.effects import is_output
 from rustray._loops.compiler.scope import names_used_by
-from rustray._loops.compiler.syntax import names_in
+from rustray._loops.compiler.syntax import variables_in
 from rustray._loops.kernel.writes.unaliased import is_progress_bar
 from rustray._maps.driver.inputs import is_stored, length_of
 from rustray._maps.loops.rules import Rule
@@ -157,7 +157,7 @@ class Evaluator:
         if method == "items" and not is_table(table):
             return self._of_value(call, target, create())
         are_copies = method == "iterrows" and not _has_objects_in_cells(table)
-        copies = _variables_in(target) if are_copies else frozenset()
+        copies = frozenset(variables_in(target)) if are_copies else frozenset()
         if are_copies and is_table(table) and not (call.args or call.keywords):
             written = [self.space[name] for name in self.written_in(call)]
             if rows := integration("pandas_loops").table_rows(table, written):
@@ -238,7 +238,7 @@ class Evaluator:
             is_stored=not runs_code,
             has_fixed_part=is_fixed,
             runs_code=runs_code,
-            copies=_variables_in(target) if are_copies else frozenset(),
+            copies=frozenset(variables_in(target)) if are_copies else frozenset(),
         )
         if are_copies and described.blocks and (blocks := described.blocks()):
             return replace(source, iterable=blocks, length=len(blocks))
@@ -293,10 +293,6 @@ def variables_of(node: ast.expr, space: dict[str, Any]) -> dict[str, object]:
     search = ReadSearch(space, {})
     search.add_names(names_used_by(node))
     return {name: _without_bar(space[name]) for name in search.names if name in space}
-
-
-def _variables_in(target: ast.expr) -> frozenset[str]:
-    return frozenset(name.id for name in names_in(target))
 
 
 def _has_objects_in_cells(table: object) -> bool:

@@ -22,12 +22,12 @@ from typing import Any
 from rustray._base.errors import LoopRefused
 from rustray._integrations import package_of
 from rustray._integrations.array_copies import has_objects, is_table, may_yield_views
-from rustray._loops.compiler.codegen import load
 from rustray._loops.compiler.syntax import (
     COLLECTING_METHODS,
     INDEXERS,
     UNPACKING_METHODS,
     called_name,
+    load,
     write_of,
 )
 from rustray._loops.worker.snapshots import (

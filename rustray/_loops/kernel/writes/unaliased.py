@@ -23,9 +23,10 @@ from rustray._loops.compiler.syntax import (
     called_name,
     names_in,
     root_of,
+    variables_in,
     whole_lines,
     with_single_targets,
-    write_of,
+    writes_in,
 )
 from rustray._pickling.serialization.changes import is_constant
 from rustray._pickling.serialization.hooks import NUMPY_NUMBERS
@@ -54,7 +55,7 @@ def new_variables(loop: Loop, space: dict[str, Any]) -> frozenset[str]:
 
 def unshared_variables(loop: Loop, space: dict[str, Any]) -> frozenset[str]:
     """Return the variables of the body whose objects have no other reference. Call this as early as `new_variables`."""
-    names = sorted({name.id for name in names_in(*loop.statement.body)} & space.keys())
+    names = sorted(set(variables_in(*loop.statement.body)) & space.keys())
     (without_holder,) = _references([object()])
     counts = _references([space[name] for name in names])
     return frozenset(name for name, count in zip(names, counts, strict=True) if count == without_holder + 1)
@@ -83,7 +84,7 @@ def _changed_in_place(body: list[ast.stmt]) -> dict[str, bool]:
     nodes = list(top_level(statements))
     changes_items: dict[str, bool] = defaultdict(bool)
     of_writes: set[ast.AST] = set()
-    for write in filter(None, map(write_of, nodes)):
+    for write in writes_in(nodes):
         changes_items[write.root.id] |= bool(write.keys)
         of_writes.update(ast.iter_child_nodes(write.statement))
     for node in set(nodes) - of_writes:
