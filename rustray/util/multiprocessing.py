@@ -242,12 +242,10 @@ class _Calls(SimpleQueue[object]):
         if function is _helper_reraises_exception:  # the iterable has raised this error
             function(*args)
         call: Callable[[], object]
-        if function is mapstar:
+        if function is mapstar or function is starmapstar:
             submission, inputs = args[0]
-            call = self.workers.values_of(_pack(submission, [((item,), {}) for item in inputs]))
-        elif function is starmapstar:
-            submission, inputs = args[0]
-            call = self.workers.values_of(_pack(submission, [(tuple(item), {}) for item in inputs]))
+            rows = zip(inputs) if function is mapstar else map(tuple, inputs)
+            call = self.workers.values_of(_pack(submission, [(row, {}) for row in rows]))
         else:
             call = self.workers.value_of(_pack(function, [(args, kwargs)]))
         self.put((job, index, self._run, (call,), {}))

@@ -400,9 +400,9 @@ ACTORS = {
     "num_waiting_calls": _Field("waiting", "waiting calls", _count),
     "num_restarts": _Field("restarts", "restarts", _if_any(_count)),
     "start_time": _Field("created", "created", _time, detail=True),
-    "job_id": _Field(lambda row: _hex(row["job"]), "job", str, detail=True),
+    "job_id": _Field(lambda row: _hex(row["job"]), "job", detail=True),
     "is_detached": _Field("detached", "detached", _yes, detail=True),
-    "ray_namespace": _Field("namespace", "namespace", str, detail=True),
+    "ray_namespace": _Field("namespace", "namespace", detail=True),
     "death_cause": _Field("cause", "cause"),
 }
 PLACEMENT_GROUPS = {
@@ -411,7 +411,7 @@ PLACEMENT_GROUPS = {
     "strategy": _Field("strategy", "strategy"),
     "state": _Field("state", "state"),
     "bundles": _Field(lambda row: len(row["bundles"]), "bundles", _count),
-    "namespace": _Field("namespace", "namespace", str, detail=True),
+    "namespace": _Field("namespace", "namespace", detail=True),
     "is_detached": _Field("detached", "detached", _yes, detail=True),
     "reason": _Field("reason", "reason"),
 }

@@ -34,7 +34,7 @@ def add_commands(parser: Parser) -> None:
         action="store_true",
         help="all clusters, including clusters of running programs and notebooks",
     )
-    stop.add_argument("--drain", action="store_true", help="let the nodes finish their running tasks first")
+    stop.add_flag("--drain", "let the nodes finish their running tasks first")
 
     clean = parser.add_command(
         "clean",
@@ -45,7 +45,7 @@ def add_commands(parser: Parser) -> None:
     clean.add_argument("address", metavar="ssh://HOST", help="the server")
 
     clusters = parser.add_command("list", run_list, "List the clusters on this machine.")
-    clusters.add_argument("--json", action="store_true", help="print JSON")
+    clusters.add_flag("--json", "print JSON")
 
     logs = parser.add_command(
         "logs", run_logs, "Print the logs of a cluster's heads and nodes on this machine."
@@ -76,9 +76,7 @@ def add_commands(parser: Parser) -> None:
     scale.add_argument(
         "--name", metavar="NAME", help="the cluster's name (default: RUSTRAY_ADDRESS, or the newest cluster)"
     )
-    scale.add_argument(
-        "--force", action="store_true", help="allow 0 nodes, which disconnects programs on this machine"
-    )
+    scale.add_flag("--force", "allow 0 nodes, which disconnects programs on this machine")
     scale.add_argument(
         "--on",
         default="",
@@ -90,9 +88,7 @@ def add_commands(parser: Parser) -> None:
     scale.add_argument(
         "--node-idle", metavar="TIME", help="with --on: release a node after this idle time (default 5m)"
     )
-    scale.add_argument(
-        "--show-script", action="store_true", help="with --on: print the job script and start nothing"
-    )
+    scale.add_flag("--show-script", "with --on: print the job script and start nothing")
 
 
 def run_clean(options: argparse.Namespace) -> int:

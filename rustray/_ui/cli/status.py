@@ -36,7 +36,7 @@ def add_commands(parser: Parser) -> None:
         "name", nargs="?", metavar="NAME", help="the cluster's name (default: the newest cluster)"
     )
     add_address(status)
-    status.add_argument("--json", action="store_true", help="print JSON")
+    status.add_flag("--json", "print JSON")
 
     explain = parser.add_command(
         "explain", run_explain, "Show what tasks or an actor are doing, or why they are waiting."
@@ -48,7 +48,7 @@ def add_commands(parser: Parser) -> None:
         metavar="TASK",
         help="the name of a function or cell, or the id of a task, object or actor (default: the longest tasks)",
     )
-    explain.add_argument("--json", action="store_true", help="print JSON")
+    explain.add_flag("--json", "print JSON")
     add_address(explain)
 
     results.add_command(parser, run_cache)
@@ -59,7 +59,7 @@ def add_commands(parser: Parser) -> None:
         "Show which code and which processes use the memory of the object stores.",
         "Each row adds up the objects that one line of code or one function has created. The largest row is first.",
     )
-    memory.add_argument("--json", action="store_true", help="print JSON")
+    memory.add_flag("--json", "print JSON")
     add_address(memory)
 
     metrics = parser.add_command(

@@ -98,10 +98,7 @@ def _log_bar(row: HeadRow, leader: HeadRow | None) -> Bar:
 
 
 def _head_details(row: HeadRow) -> str:
-    details = [row["state"]]
-    if row["lag"]:
-        details.append(f"{number(row['lag'])} behind")
-    return " · ".join(details)
+    return f"{row['state']} · {number(row['lag'])} behind" if row["lag"] else row["state"]
 
 
 def gpus_table(answers: Answers, now: float) -> PanelTable:

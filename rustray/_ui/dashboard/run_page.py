@@ -21,9 +21,10 @@ from rustray._maps.preview.collector import MAX_RUNNING
 from rustray._maps.preview.columns import Column, Kind
 from rustray._maps.preview.curves import curve_charts, curve_notes
 from rustray._maps.preview.table import Table
+from rustray._ui.dashboard.columns import columns
 from rustray._ui.dashboard.runs import RunView
 
-Source = dict[str, Sequence[object]]
+Source = Mapping[str, Sequence[object]]
 MAX_LISTED = 200
 
 
@@ -83,9 +84,9 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
         return None
     table = Table.of(preview)
     memory = Column.of("memory (MiB)", [sample.memory / 2**20 or None for sample in table.samples])
-    columns = [*table.inputs, *table.values, table.time, memory, table.position]
+    candidates = [*table.inputs, *table.values, table.time, memory, table.position]
     choices = {
-        column.name: column for column in reversed(columns) if column.fits_axis or column in table.plotted
+        column.name: column for column in reversed(candidates) if column.fits_axis or column in table.plotted
     }
     x = choices.get(x_name, table.x)
     table = table._replace(x=x, colour=table.x if x is table.colour else table.colour)
@@ -104,8 +105,9 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
         else _shares(preview, view.run.usage.workers)
     )
     frames, sources = _drawn(charts)
-    sources["bars"] = _source(_Bar, bars) | {
-        "time": [duration(max(0.0, bar.end - bar.start)) for bar in bars]
+    sources["bars"] = {
+        **columns(_Bar._fields, bars),
+        "time": [duration(max(0.0, bar.end - bar.start)) for bar in bars],
     }
     return PageData(
         Drawing(frames, has_lanes),
@@ -120,19 +122,15 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
 
 def _drawn(charts: Sequence[Chart]) -> tuple[list[Frame], dict[str, Source]]:
     frames = []
-    sources = {}
+    sources: dict[str, Source] = {}
     for number, chart in enumerate(charts):
         name = f"points{number or ''}"
         frames.append(
             Frame(name, chart.title, Scale.of(chart.x), Scale.of(chart.y), chart.glyph, chart.starts_at_zero)
         )
         sources[name] = _points(chart)
-        sources[f"{name} bins"] = _source(Bin, chart.bins)
+        sources[f"{name} bins"] = columns(Bin._fields, chart.bins)
     return frames, sources
-
-
-def _source(kind: type[Bin | _Bar], rows: Sequence[tuple[object, ...]]) -> Source:
-    return {name: [row[at] for row in rows] for at, name in enumerate(kind._fields)}
 
 
 def _points(chart: Chart) -> Source:
