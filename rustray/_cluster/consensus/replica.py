@@ -134,7 +134,7 @@ class Replica:
         self._loop = loop
         self._on_leader = on_leader
         self._on_follower = on_follower
-        self._on_broadcast = on_broadcast
+        self.on_broadcast = on_broadcast
         self._on_failed = on_failed
         self._assembly = Assembly()
         self._pending: dict[str, _PendingCommand] = {}
@@ -334,9 +334,6 @@ class Replica:
         pending = self._pending.get(operation)
         if pending is not None:
             self._answer(operation, self._apply(pending.command))
-
-    def on_broadcast(self, data: bytes) -> None:
-        self._on_broadcast(data)
 
     def on_stopped(self, error: BaseException) -> None:
         self.on_deposed()

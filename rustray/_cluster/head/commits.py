@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from typing import NamedTuple, Protocol, cast
 
 from rustray._base.errors import NotCommittedError, OptionError, RustRayError, SessionError, error_packing
@@ -442,10 +442,13 @@ class Shared(NamedTuple):
     wake_at: Callable[[float], None]
 
 
+@dataclass(eq=False, repr=False)
 class HeadPart:
     """A part of the head."""
 
-    def __init__(self, shared: Shared) -> None:
+    shared: InitVar[Shared]
+
+    def __post_init__(self, shared: Shared) -> None:
         self._state = shared.state
         self._commits = shared.commits
         self._nodes = shared.nodes

@@ -118,15 +118,7 @@ class Head:
         starts = self.starts = ActorStarts(shared, jobs, lambda actor: self._leases.check_actor(actor))
         callers = self.callers = ActorCallers(shared)
         actors = self.actors = ActorRegistry(shared, jobs, starts, callers)
-        leases = self._leases = Leases(
-            shared=shared,
-            classes=classes,
-            run_times=run_times,
-            jobs=jobs,
-            starts=starts,
-            actors=actors,
-            may_grow=may_grow,
-        )
+        leases = self._leases = Leases(shared, classes, run_times, jobs, starts, actors, _may_grow=may_grow)
         members = self.members = NodeMembership(
             shared=shared,
             metrics=metrics,

@@ -9,7 +9,7 @@ from rustray._base.wire.messages.queries import CommitVersions, LoadVersion
 from rustray._cluster.head import version_commands
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, Then
 from rustray._cluster.head.records import CommitResult, Result
-from rustray._cluster.head.versions import Change, Name, new_change
+from rustray._cluster.head.versions import Change, new_change
 
 CHECK_S = 1.0
 """Seconds between two searches for values whose store has left the cluster."""
@@ -96,11 +96,7 @@ class DurableStores(HeadPart):
         self._next_check = now + CHECK_S
         members = self._state.member_numbers()
         for (namespace, name), record in list(self._state.versions.names.items()):
-            versions = [
-                version
-                for version in record.versions
-                if not version.ended and state.is_stranded(version, members)
-            ]
+            versions = [version for version in record.existing if state.is_stranded(version, members)]
             if not (stranded := {(version.key, version.store) for version in versions}) <= self._rewritten:
                 self._rewritten |= stranded
                 change = new_change(CommitVersions(namespace, ClientNumber(0)), self._wall(), rewrites=[name])
@@ -116,7 +112,7 @@ class DurableStores(HeadPart):
         namespace = query.namespace
         name = query.name
         number = query.version
-        versions = self._state.versions.names.get((namespace, name), Name()).versions
+        versions = self._state.versions.named(namespace, name).versions
         version = next((candidate for candidate in versions if candidate.number == number), None)
         if version is None:
             answer.fail(VersionGoneError(f"Version {number} of {name!r} was removed."))

@@ -25,7 +25,7 @@ class IdleStop(HeadPart):
             actor.name for actor in state.actors.values() if actor.detached and actor.state != records.DEAD
         ]
         servers = sum(map(is_internal_name, actors))
-        counts = {"program": sum(job.end is None for job in state.jobs.values())}
+        counts = {"program": len(state.running_jobs())}
         counts["detached actor"] = len(actors) - servers
         users = [counted(count, what) for what, count in counts.items() if count]
         if servers and not counts["program"]:

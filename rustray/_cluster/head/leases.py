@@ -7,6 +7,7 @@ was lost with the connection does no harm.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 
 from rustray._base import logs
 from rustray._base.model.ids import ClientNumber, JobNumber
@@ -17,41 +18,30 @@ from rustray._base.wire.messages.node_head import KnownClass, NodeReport
 from rustray._base.wire.messages.specs import ClassSpec
 from rustray._cluster.head.actor_starts import HEAD_CLIENT, ActorStarts
 from rustray._cluster.head.actors import ActorRegistry
-from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared
+from rustray._cluster.head.commits import ConnectedNode, HeadPart
 from rustray._cluster.head.jobs import FunctionEstimates, Jobs, TaskClass, TaskClasses
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.events import Constraint, Infeasible
 
 
+@dataclass(eq=False, repr=False)
 class Leases(HeadPart):
     """The leases of one cluster. Clients get the leases for tasks, and `starts` gets the leases for actors.
 
-    `may_grow`: whether nodes can join later. If so, tasks that fit on no node wait.
+    `_may_grow`: whether nodes can join later. If so, tasks that fit on no node wait.
     """
 
-    def __init__(
-        self,
-        shared: Shared,
-        classes: TaskClasses,
-        run_times: FunctionEstimates,
-        jobs: Jobs,
-        starts: ActorStarts,
-        actors: ActorRegistry,
-        *,
-        may_grow: bool,
-    ) -> None:
-        super().__init__(shared)
-        self._classes = classes
-        self._run_times = run_times
-        self._jobs = jobs
-        self._starts = starts
-        self._actors = actors
-        self._may_grow = may_grow
-        self._all_joined = False
-        """Whether all nodes of the cluster have joined this leader. A node that has not joined yet may be suitable."""
-        self._postponed: dict[tuple[bytes, ClientNumber], Infeasible] = {}
-        """Infeasible classes by (class, client). They are checked again when all nodes have joined, or when it is known
-        whether an actor restarts."""
+    _classes: TaskClasses
+    _run_times: FunctionEstimates
+    _jobs: Jobs
+    _starts: ActorStarts
+    _actors: ActorRegistry
+    _may_grow: bool
+    _all_joined: bool = False
+    """Whether all nodes of the cluster have joined this leader. A node that has not joined yet may be suitable."""
+    _postponed: dict[tuple[bytes, ClientNumber], Infeasible] = field(default_factory=dict)
+    """Infeasible classes by (class, client). They are checked again when all nodes have joined, or when it is known
+    whether an actor restarts."""
 
     def on_grant(self, action: events.Grant) -> None:
         link = self._nodes.by_name.get(action.node)
@@ -208,8 +198,7 @@ class Leases(HeadPart):
     def _is_bound(self, key: bytes) -> bool:
         """Return whether the class needs a certain node or placement group that cannot be replaced."""
         spec = self._actors.specs.get(key) or self._classes[key].spec
-        constraint = Constraint.of(spec.get("constraint"))
-        return bool(constraint.node and not constraint.soft) or bool(constraint.group)
+        return Constraint.of(spec.get("constraint")).is_bound
 
 
 def infeasible_text(action: Infeasible) -> str:

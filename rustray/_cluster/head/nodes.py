@@ -188,12 +188,8 @@ class NodeMembership(HeadPart):
         link.clients = clients
         for client in ended:
             self._remove_client(client)
-        for record in list(self._state.jobs.values()):
-            if (
-                record.end is None
-                and ids.node_of(record.client) == link.number
-                and record.client not in clients
-            ):
+        for record in self._state.running_jobs():
+            if ids.node_of(record.client) == link.number and record.client not in clients:
                 self._jobs.end(record.id)
         self._actors.on_report(link, report, clients)
         if report.draining:
@@ -207,8 +203,8 @@ class NodeMembership(HeadPart):
             self._step(events.Recovered())
         if not self._expected:
             members = self._state.member_numbers()
-            for job in list(self._state.jobs.values()):
-                if job.end is None and ids.node_of(job.client) not in members:
+            for job in self._state.running_jobs():
+                if ids.node_of(job.client) not in members:
                     self._jobs.end(job.id, "the node of its driver was lost")
             self._leases.on_all_joined()
             self._actors.on_all_joined()
@@ -291,7 +287,7 @@ class NodeMembership(HeadPart):
             self._disconnect(link.name, cause)
 
     def _with_drivers(self) -> set[NodeNumber]:
-        return {ids.node_of(job.client) for job in self._state.jobs.values() if job.end is None}
+        return {ids.node_of(job.client) for job in self._state.running_jobs()}
 
     # -- leaving ---------------------------------------------------------------------------------------
 
@@ -342,8 +338,8 @@ class NodeMembership(HeadPart):
             for client in latest_link.clients if latest_link is not None else ():
                 self._remove_client(client)
             self._leases.remove_node(name)
-            for job in list(self._state.jobs.values()):
-                if job.end is None and ids.node_of(job.client) == node.number:
+            for job in self._state.running_jobs():
+                if ids.node_of(job.client) == node.number:
                     self._jobs.end(job.id, f"the node of its driver was lost: {cause}")
             for actor in (*result["restarting"], *result["dead"]):
                 self._actors.after_failure(actor)

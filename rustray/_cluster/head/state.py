@@ -126,6 +126,9 @@ class ClusterState:
         self.versions.close_snapshots(self.versions.snapshots_of(node=number))
         forget_removed_nodes(self)
 
+    def running_jobs(self) -> list[JobRecord]:
+        return [job for job in self.jobs.values() if job.end is None]
+
     def member_numbers(self) -> set[NodeNumber]:
         """Return the numbers of the nodes that have not left the cluster."""
         return {node.number for node in self.nodes.values() if node.removed is None}
@@ -150,13 +153,11 @@ class ClusterState:
         return name_with_id(names.get(node.name, node.hostname), node.name)
 
     def actor_named(self, namespace: str, name: str) -> ActorRecord | None:
-        actor = self.names.get((namespace, name))
-        return self.actors[actor] if actor is not None else None
+        return self.actors.get(self.names.get((namespace, name), b""))
 
     def group_named(self, namespace: str, name: str) -> GroupRecord | None:
         """Return the placement group with this name, unless it was removed."""
-        group = self.group_names.get((namespace, name))
-        return self.groups[group] if group is not None else None
+        return self.groups.get(self.group_names.get((namespace, name), b""))
 
     def to_dict(self) -> dict[str, object]:
         """Return a copy of the state as plain values, for a snapshot."""

@@ -22,7 +22,7 @@ from rustray._base.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Durable
 from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray._cluster.head.commands import command
 from rustray._cluster.head.records import CommandRefused, CommitResult, Result, SnapshotResult
-from rustray._cluster.head.versions import Change, Name, ValueVersion, VersionIndex
+from rustray._cluster.head.versions import Change, ValueVersion, VersionIndex
 
 if TYPE_CHECKING:
     from rustray._cluster.head.state import ClusterState
@@ -177,9 +177,9 @@ def _names(change: Change) -> list[str]:
 
 
 def _is_durable(index: VersionIndex, change: Change) -> bool:
-    names = [index.names.get((change["namespace"], name), Name()) for name in _names(change)]
+    names = [index.named(change["namespace"], name) for name in _names(change)]
     return any(put["version"]["key"] for put in change["puts"]) or any(
-        version.key and not version.ended for name in names for version in name.versions
+        version.key for name in names for version in name.existing
     )
 
 
@@ -248,7 +248,7 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
     objects = {}
     load = dict[bytes, str]()
     for name in names:
-        new = after.names.get((namespace, name), Name())
+        new = after.named(namespace, name)
         entries = []
         for version in new.versions:
             if version.key:
@@ -257,11 +257,7 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
                     objects[version.key] = version.object
                 place = "" if is_missing or version.store == store else version.store
                 entries.append(_entry(version, place, after.aliases_of(namespace, name, version.number)))
-        old = [
-            candidate
-            for candidate in index.names.get((namespace, name), Name()).versions
-            if candidate.key and not candidate.ended
-        ]
+        old = [candidate for candidate in index.named(namespace, name).existing if candidate.key]
         numbers = {entry["number"] for entry in entries}
         load |= {
             version.key: name
@@ -330,7 +326,7 @@ def add_loaded(
 ) -> Result:
     """A node has loaded a durable value into an object. -> {}."""
     index = state.versions
-    for version in index.names.get((namespace, name), Name()).versions:
+    for version in index.named(namespace, name).versions:
         if version.key == key:
             index.replace_object(version, object, [node])
             return {}

@@ -23,7 +23,7 @@ from rustray._cluster.head import version_commands
 from rustray._cluster.head.commits import HeadPart, Responder, Shared, refusal
 from rustray._cluster.head.durable_stores import DurableStores
 from rustray._cluster.head.records import CommitResult, Result, SnapshotResult
-from rustray._cluster.head.versions import Name, ValueVersion, new_change
+from rustray._cluster.head.versions import ValueVersion, new_change
 
 WAIT_S = 2.0
 """Maximum time that a query waits for a new version. The client then repeats the query, perhaps to another head."""
@@ -184,14 +184,10 @@ class VersionQueries(HeadPart):
 
         def find() -> list[queries.VersionRow]:
             self._check_stores()
-            record = self._state.versions.names.get((namespace, name))
-            if record is None:
-                return []
+            versions = self._state.versions.named(namespace, name).existing
             return [
                 {**row, "aliases": self._state.versions.aliases_of(namespace, name, row["version"])}
-                for row in self._rows(
-                    [(name, version) for version in record.versions if not version.ended], 0
-                )
+                for row in self._rows([(name, version) for version in versions], 0)
             ]
 
         self._read(answer, find)
@@ -205,9 +201,9 @@ class VersionQueries(HeadPart):
             last = self._state.versions.last_number(namespace, name)
             if last < first:
                 return False
-            record = self._state.versions.names.get((namespace, name), Name())
-            later = [version for version in record.versions if not version.ended and version.number >= first]
-            answer(queries.NewVersions(last, self._rows([(name, version) for version in later])))
+            versions = self._state.versions.named(namespace, name).existing
+            later = [(name, version) for version in versions if version.number >= first]
+            answer(queries.NewVersions(last, self._rows(later)))
             return True
 
         if self._state.durable.problems and self._state.versions.find(namespace, name) is None:

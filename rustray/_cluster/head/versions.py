@@ -146,14 +146,14 @@ class Name:
     aliases: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
     listed: int = 0
 
+    @property
+    def existing(self) -> list[ValueVersion]:
+        """The versions that have not ended. The others are only kept for snapshots."""
+        return [version for version in self.versions if not version.ended]
+
     def origins(self) -> dict[str, int]:
         """Return the newest version that jobs of each namespace have stored."""
-        return {
-            origin: version.number
-            for version in self.versions
-            if not version.ended
-            for origin in version.origins
-        }
+        return {origin: version.number for version in self.existing for origin in version.origins}
 
     def find(self, selector: Selector, at: int = 0) -> ValueVersion | None:
         """Return the selected version as of the commit `at`. With 0, return the present one."""
@@ -200,10 +200,13 @@ class VersionIndex:
         self._retained: dict[tuple[str, str], None] = {}
         """The names that have removed versions or aliases, which are kept for open snapshots."""
 
+    def named(self, namespace: str, name: str) -> Name:
+        """The record of a name. It is empty if the name has no versions."""
+        return self.names.get((namespace, name)) or Name()
+
     def find(self, namespace: str, name: str, selector: Selector = None, at: int = 0) -> ValueVersion | None:
         """Return the selected version as of the commit `at`. With 0, return the present one."""
-        record = self.names.get((namespace, name))
-        return record.find(selector, at) if record is not None else None
+        return self.named(namespace, name).find(selector, at)
 
     def list_from(self, namespace: str, first: str, at: int = 0) -> Iterator[tuple[str, ValueVersion]]:
         """Return the names that are equal to `first` or follow it, sorted, and their newest versions."""
@@ -395,11 +398,11 @@ class VersionIndex:
         name = stored["name"]
         record = self._record(namespace, name)
         existed = record.find(None) is not None
-        before = [version for version in record.versions if version.key and not version.ended]
+        before = [version for version in record.existing if version.key]
         unmatched = list(before)
         aliases = dict[str, int]()
         numbers = set[int]()
-        in_memory = [version.time for version in record.versions if not version.key and not version.ended]
+        in_memory = [version.time for version in record.existing if not version.key]
         for entry in stored["entries"]:
             # A value that was stored again has a new key. It is a new version if this cluster has one in between.
             same = [
@@ -459,8 +462,8 @@ class VersionIndex:
     def delete(self, namespace: str, name: str, number: int) -> None:
         """Remove a version. If `number` is 0, remove all versions and aliases."""
         record = self.names[namespace, name]
-        for version in record.versions:
-            if not version.ended and number in (0, version.number):
+        for version in record.existing:
+            if number in (0, version.number):
                 version.ended = self.commit
         for alias, history in record.aliases.items():
             if number in (0, history[-1][1]):
@@ -476,8 +479,7 @@ class VersionIndex:
         """Remove the versions that are too old, and forget what no snapshot can see."""
         record = self.names[namespace, name]
         aliased = {history[-1][1] for history in record.aliases.values()}
-        existing = [version for version in record.versions if not version.ended]
-        for version in existing[: -record.keep]:
+        for version in record.existing[: -record.keep]:
             if version.number not in aliased:
                 version.ended = self.commit
         self._forget((namespace, name))

@@ -147,23 +147,24 @@ class HeadSession:
 
     def tick(self, now: float) -> list[Action]:
         # The sums are those of `next_tick`. A difference such as `now - started` can round to just below its limit.
-        if self.state == SessionState.SEARCHING and now >= self._next_try:
+        if now < self.next_tick():
+            return []
+        if self.state == SessionState.SEARCHING:
             return self._try_next(now)
-        if self.state == SessionState.DIALLING and now >= self._started + DIAL_S:
+        if self.state == SessionState.DIALLING:
             return [
                 Close(),
                 *self.on_unavailable(now, f"{self.head} did not accept a connection within {DIAL_S:g} s"),
             ]
-        if self.state == SessionState.JOINING and now >= self._started + JOIN_S:
+        if self.state == SessionState.JOINING:
             return [Close(), *self._lose(now, f"{self.head} did not answer the join within {JOIN_S:g} s")]
-        if self.state == SessionState.JOINED:
-            if now >= self._last_received + self._silence_s:
-                reason = f"the head at {self.head} was silent for {self._silence_s:g} s"
-                return [Close(), *self._lose(now, reason)]
-            if now >= self._last_beat + BEAT_S:
-                self._last_beat = now
-                return [Send((Ping(),))]
-        return []
+        if now >= self._last_received + self._silence_s:
+            return [
+                Close(),
+                *self._lose(now, f"the head at {self.head} was silent for {self._silence_s:g} s"),
+            ]
+        self._last_beat = now
+        return [Send((Ping(),))]
 
     def on_open(self, now: float) -> Join:
         self.state = SessionState.JOINING

@@ -72,6 +72,11 @@ class Constraint(Struct, frozen=True):
         """Whether the allowed nodes depend on the other nodes of the cluster."""
         return self.soft or bool(self.fallbacks)
 
+    @property
+    def is_bound(self) -> bool:
+        """Whether only a certain node or placement group will do."""
+        return bool(self.group or (self.node and not self.soft))
+
     @classmethod
     def of(cls, spec: ConstraintSpec | None) -> Constraint:
         return from_plain(spec, cls) if spec else ANYWHERE

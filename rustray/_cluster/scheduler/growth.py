@@ -88,8 +88,7 @@ class Growth:
 
 def _is_bound(shape: Shape) -> bool:
     """Return whether the shape needs a certain node or placement group."""
-    constraint = shape.constraint
-    return bool(constraint.group or shape.target or (constraint.node and not constraint.soft))
+    return shape.constraint.is_bound or bool(shape.target)
 
 
 def slots_of(shape: Shape, count: int = 1) -> SlotDemand:

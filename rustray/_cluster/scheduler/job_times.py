@@ -88,9 +88,7 @@ class JobTimes:
 
     def _too_short(self, cls: SchedulingClass) -> frozenset[str]:
         now = self._ledger.now
-        constraint = cls.constraint
-        is_bound = constraint.group or (constraint.node and not constraint.soft)
-        if not cls.typical_s or is_bound or now - self._reported_at >= SILENT_S:
+        if not cls.typical_s or cls.constraint.is_bound or now - self._reported_at >= SILENT_S:
             return frozenset()
         task_ends_at = now + needed_s(cls.typical_s)
         too_short = frozenset(
