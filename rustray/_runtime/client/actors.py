@@ -63,8 +63,6 @@ from rustray._runtime.client.task_queue import BATCH, MAX_FRAME_BYTES
 from rustray._runtime.client.tasks import Tasks, is_retried_on
 
 MAX_IN_FLIGHT = 4096
-DEPOSIT_BYTES = 1 << 20
-"""The head keeps at most this much of one caller's calls for an actor that starts."""
 CONFIRM_S = 0.05
 """Seconds after which an actor without a confirmed hold is looked up again."""
 
@@ -115,7 +113,6 @@ class ActorChannel:
         self.queue: deque[Task] = deque()
         self.incomplete: dict[int, Task] = {}
         self.in_flight: dict[int, Task] = {}
-        self.deposited: list[Task] = []  # see `ConnectActor.calls`
         self._interrupted: list[Task] = []
         """Started calls of a dead process, until the node reports whether the actor restarts."""
         self._retried: set[int] = set()
@@ -161,8 +158,6 @@ class ActorChannel:
                     self._fail_queue()
                 elif self.queue:
                     self._connect()
-                if self.deposited and not self.queue:
-                    self._deposit()  # now, because this channel may be gone before the next tick
             elif self._state is OPEN:
                 self._send_queue(self._connection, limit)
             self.keep_alive.switch(bool(self.in_flight or self.queue or self._interrupted or self.incomplete))
@@ -203,28 +198,6 @@ class ActorChannel:
             call.retries = task.retries
             call.retry_exceptions = serialize(task.retry_exceptions).pickle
         return call
-
-    def hand_over(self) -> None:
-        """Let no call that is ready stay only in this process. The caller has the lock.
-
-        While the actor starts, the head keeps a copy of the first calls. It cannot hold objects for them.
-        """
-        self.dispatch(math.inf)
-        if self._connection is None:
-            self._deposit()
-
-    def _deposit(self) -> None:
-        ready = []
-        size = 0
-        for task in self.unfinished():
-            size += task.weight
-            if task.state is not QUEUED or _objects_of(task) or size > DEPOSIT_BYTES:
-                break
-            ready.append(task)
-        if ready != self.deposited:
-            self.deposited = ready
-            calls = RunTasks(list(map(self._call_of, ready)), self._actors.tasks.project.packed)
-            self._actors.send(ConnectActor(self.id, self.worker, calls=calls))
 
     @property
     def has_backlog(self) -> bool:
@@ -357,9 +330,6 @@ class ActorChannel:
             self._page = page
             self.worker = worker
             self._actors.reactor.add(connection, self._on_messages, lambda: self._on_closed(connection))
-            if self.is_lasting:
-                self.deposited = []
-                connection.send([RunTasks([])])  # the actor discards the copy from the head
             self.dispatch()
             self._retried.clear()
 
@@ -617,8 +587,7 @@ class Actors:
         lasting = [one for one in self.channels() if isinstance(one, ActorChannel) and one.is_lasting]
         for channel in lasting:
             if channel.queue:
-                with self.lock:
-                    channel.hand_over()
+                channel.dispatch(math.inf)
         return lasting
 
     def _dismiss_calls(self, channel: ActorTarget) -> None:

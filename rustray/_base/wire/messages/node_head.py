@@ -20,7 +20,6 @@ from rustray._base.wire.messages.directions import (
     Reported,
 )
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, Environment, JobSpec, NodeSpec
-from rustray._base.wire.messages.tasks import RunTasks
 
 DISCONNECTED_S = 24 * 3600.0
 """Seconds for which the head keeps the job of a silent gateway. Its machine may sleep, or have no network."""
@@ -342,7 +341,6 @@ class ConnectCaller(HeadToNode):
 
     client: ClientNumber
     actor: Id
-    calls: RunTasks | None = None  # see `ConnectActor.calls`
 
 
 # -- copies of objects -------------------------------------------------------------------------------------
