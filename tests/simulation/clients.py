@@ -184,6 +184,7 @@ class Session:
             client_node.ActorConnected,
             lambda new: actors.on_channel(new.actor, new.worker, self.fd(), self.fd()),
         )
+        on(client_node.TasksWithdrawn, leases.on_withdrawn)
         on(client_node.ActorRestarting, actors.on_restarting)
         on(client_node.ActorDead, actors.on_dead)
         for kind in (
