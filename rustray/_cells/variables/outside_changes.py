@@ -22,7 +22,6 @@ from rustray._pickling.serialization.local.own_changes import (
     whole_scope,
 )
 from rustray._pickling.serialization.local.scopes import Path
-from rustray._pickling.serialization.local.writers import methods_of
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._values.changes import CannotPutBack, Change, ClassChange, ContentsChange, WatchedInput
 from rustray._values.inventory import Inventory, contents_of, objects_in
@@ -30,6 +29,7 @@ from rustray._values.shared_data import (
     SharedData,
     data_in_class,
     data_in_modules,
+    methods_of,
     received_classes,
 )
 from rustray.stable import stable_name

@@ -8,11 +8,11 @@ from collections import defaultdict
 from collections.abc import Callable
 from hashlib import sha256
 
-from rustray._runtime.client.setup_steps import SETTINGS, StepKey, current_steps
+from rustray._runtime.client.setup_steps import StepKey, current_steps
 from rustray._runtime.fingerprints.files.loading import LoadedValue
 from rustray._runtime.fingerprints.files.stamps import WRITES, Paths, Use
 from rustray._runtime.fingerprints.values import modules
-from rustray._runtime.fingerprints.values.comparison import IF_ANY, member_of
+from rustray._runtime.fingerprints.values.comparison import member_of
 from rustray._runtime.fingerprints.values.parts import PartHasher
 
 _files: dict[str, dict[str, bool]] = defaultdict(dict)
@@ -57,8 +57,7 @@ def add_setup(hasher: PartHasher, with_versions: bool) -> None:
         title = f"the setup\n{number}"
         if re.fullmatch(r"[\w.<>-]+", name):  # a cell without `--name` has its id or its source here
             title = f"the setup step `{name}`"
-        part = SETTINGS + IF_ANY if step.name == SETTINGS else member_of("the setup", title)
-        if hasher.counts(part):
+        if hasher.counts(part := member_of("the setup", title)):
             hasher.add_plain(part, key.digest)
             if key.doubt:
                 hasher.doubts[part] = key.doubt
