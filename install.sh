@@ -243,9 +243,9 @@ all_parts=(source notebook browser maps cluster libraries random soak slurm engi
 paths_of() {
     case "$1" in
         source) say tests/{coverage,docs,editors} ;;
-        notebook) say tests/{end_to_end,integration/notebook,jupyter_server} tests/unit/{cells,loops,ui} ;;
+        notebook) say tests/{end_to_end,integration/notebook,jupyter_server} tests/unit/{cells,cli,dashboard,loops,magics} ;;
         browser) say tests/browser ;;
-        maps) say tests/integration/maps tests/unit/{maps,runtime/fingerprints} ;;
+        maps) say tests/integration/maps tests/unit/{fingerprints,maps} ;;
         cluster) say tests ;;
         libraries) say tests/{differential,integration/programs} tests/unit/{integrations,pickling} ;;
         random) ;;  # its tests have a mark instead

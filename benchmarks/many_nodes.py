@@ -24,7 +24,7 @@ from rustray._base.wire.messages.node_head import SAMPLED, UsageSample
 from rustray._base.wire.messages.specs import NodeSpec
 from rustray._cluster.head.commits import LocalLog, Responder
 from rustray._cluster.head.control_plane import Head
-from rustray._ui.dashboard.feed import Feed
+from rustray._dashboard.feed import Feed
 
 NODES = 100
 GIB = 2**30

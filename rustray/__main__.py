@@ -2,6 +2,6 @@
 
 import sys
 
-from rustray._ui.cli import main
+from rustray._cli import main
 
 sys.exit(main())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NoReturn
 
-from rustray._runtime.api.actors import (
+from rustray._api.actors import (
     ActorClass,
     ActorClassInheritanceException,
     ActorHandle,
@@ -12,7 +12,7 @@ from rustray._runtime.api.actors import (
     ActorProxy,
     method,
 )
-from rustray._runtime.client.session import current_or_none
+from rustray._client.session import current_or_none
 
 __all__ = [
     "ActorClass",

@@ -12,10 +12,10 @@ import sys
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-from rustray._ui.dashboard import PANELS, show
+from rustray._dashboard import PANELS, show
 
 if TYPE_CHECKING:
-    from rustray._ui.dashboard.widget import Dashboard
+    from rustray._dashboard.widget import Dashboard
 
 __all__ = ["PANELS", "show"]
 

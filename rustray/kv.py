@@ -23,7 +23,7 @@ from typing import TypeVar, overload
 from rustray._base.errors import OptionError
 from rustray._base.model.option_checks import plain, text, type_text
 from rustray._base.wire.messages.queries import KvDelete, KvExists, KvGet, KvKeys, KvPut
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 
 MAX_KEY_BYTES = 4 << 10
 MAX_VALUE_BYTES = (16 << 20) - (64 << 10)

@@ -8,11 +8,11 @@ import os
 import time
 from typing import Any
 
+from rustray._api.actors import ActorHandle
 from rustray._base.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, make_object_id, task_of
 from rustray._base.runtime_env import RuntimeEnv
 from rustray._base.wire.messages.queries import GetJobEnd, ListNodes
-from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.client.session import auto_init
+from rustray._client.session import auto_init
 
 
 class RuntimeContext:

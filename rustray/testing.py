@@ -193,7 +193,7 @@ class Cluster:
 
     def wait_for_nodes(self, count: int, timeout: float = 30.0) -> None:
         """Wait until the cluster has `count` nodes, or raise TimeoutError. This process must be connected."""
-        from rustray._runtime.api.core import nodes
+        from rustray._api.core import nodes
 
         until(
             lambda: sum(1 for row in nodes() if row["Alive"] and row["Resources"]) == count,

@@ -21,15 +21,15 @@ from typing import NoReturn
 from jupyter_core.application import JupyterApp
 from jupyter_core.paths import jupyter_runtime_dir
 
+import rustray._cli as cli
 import rustray.clusters
 from rustray._base import config
 from rustray._base.system.files import write_private
 from rustray._base.text.command_line import Parser
+from rustray._cli import clusters, runs, status, top
+from rustray._cli import start as start_command
+from rustray._cli.common import echo
 from rustray._cluster.deploy.registry import DEFAULT_NAME
-from rustray._ui import cli
-from rustray._ui.cli import clusters, runs, status, top
-from rustray._ui.cli import start as start_command
-from rustray._ui.cli.common import echo
 from rustray.errors import ClusterStartError, OptionError
 
 PAGE_TIMEOUT_S = 3.0
@@ -118,7 +118,7 @@ def dashboard_url(panel: str, cluster: str) -> str:
     """Return the URL of a panel on the user's newest Jupyter server with a dashboard. "" means the overview."""
     from jupyter_server.serverapp import list_running_servers
 
-    from rustray._ui.dashboard.feed import check_panels
+    from rustray._dashboard.feed import check_panels
 
     if panel:
         check_panels([panel])

@@ -23,7 +23,7 @@ from rustray._base.wire.messages import queries
 from rustray._cluster.deploy.connection import reach
 from rustray._cluster.deploy.local_health import local_health
 from rustray._cluster.deploy.registry import default_cluster, is_name, preferred_name
-from rustray._ui.dashboard.node_tables import sidebar_health
+from rustray._dashboard.node_tables import sidebar_health
 from rustray.clusters import Contact
 from rustray.errors import RustRayError, SessionError
 

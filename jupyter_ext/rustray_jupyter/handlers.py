@@ -26,10 +26,10 @@ from tornado import web
 
 from rustray._base.model.option_checks import unknown_name
 from rustray._cluster.deploy.registry import NameTakenError, preferred_name
-from rustray._ui.dashboard import PANELS, prometheus
-from rustray._ui.dashboard.diagnosis_tables import details_html
-from rustray._ui.dashboard.feed import IN_OVERVIEW, OVERVIEW, TABS
-from rustray._ui.dashboard.scripts import script_with
+from rustray._dashboard import PANELS, prometheus
+from rustray._dashboard.diagnosis_tables import details_html
+from rustray._dashboard.feed import IN_OVERVIEW, OVERVIEW, TABS
+from rustray._dashboard.scripts import script_with
 from rustray.errors import ClusterStartError, OptionError, RustRayError, SessionError
 from rustray_jupyter.clusters import LOG_LINES, ClusterManager, NoSuchClusterError
 
@@ -317,7 +317,7 @@ class ScriptHandler(JupyterHandler):
 
 
 def _bokehjs() -> bytes:
-    from rustray._ui.dashboard import plots
+    from rustray._dashboard import plots
 
     return plots.bokehjs()
 
@@ -331,6 +331,6 @@ def parse_panels(text: str, known: Collection[str]) -> list[str]:
 @lru_cache(maxsize=16)
 def items(panels: tuple[str, ...], *, is_overview: bool = False) -> Sequence[object]:
     """Return the empty plots that `feed.js` draws. The first call takes long, because it imports Bokeh."""
-    from rustray._ui.dashboard import plots
+    from rustray._dashboard import plots
 
     return plots.items(list(panels), is_overview=is_overview)

@@ -17,10 +17,10 @@ from rustray._base.model.structs import MAX_INT
 from rustray._base.text import colours, short_duration
 from rustray._base.wire.messages.queries import ListRuns, SkipElement, StopRun
 from rustray._cells.nests.saved import SavedRun, find_run, saved_runs
-from rustray._runtime.console.bars import laid_out
+from rustray._console.bars import laid_out
+from rustray._dashboard.run_page import code_html, page_data
+from rustray._dashboard.runs import GONE, RunView, read_run, short_line, state_text, summary
 from rustray._storage.durable.runs import RunStore
-from rustray._ui.dashboard.run_page import code_html, page_data
-from rustray._ui.dashboard.runs import GONE, RunView, read_run, short_line, state_text, summary
 from rustray.errors import OptionError
 from rustray_jupyter.clusters import ClusterManager
 from rustray_jupyter.handlers import HERE, RESOURCE, ClusterAPIHandler, finish_page
@@ -96,7 +96,7 @@ def _running_row(run: Run, element: RunningInput) -> dict[str, object]:
 
 
 def _results(view: RunView, x: str, y: str, known_drawing: str) -> dict[str, object] | None:
-    from rustray._ui.dashboard import run_plots  # here, because the import of Bokeh takes long
+    from rustray._dashboard import run_plots  # here, because the import of Bokeh takes long
 
     if not view.run.is_active:  # a lost run still has its last running elements
         view = RunView(view.run, view.details._replace(running=()))

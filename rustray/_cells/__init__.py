@@ -1,4 +1,4 @@
-"""Runs a `%%remote` cell, and brings its variables back. `_ui/notebook/` has the magics.
+"""Runs a `%%remote` cell, and brings its variables back. `_magics/` has the magics.
 
 Start with `cell_input`, and then read `worker_cell` and `cell_server`.
 

@@ -8,17 +8,17 @@ from __future__ import annotations
 import math
 from functools import partial
 
+from rustray._api import core
 from rustray._cells.cell_client import CellClient, cell_client
+from rustray._client.cancellation import Stopped
+from rustray._client.objects import ObjectRef
+from rustray._client.session import Session
+from rustray._console.cells import CellOutput
 from rustray._maps.driver.spec import Owner, OwnerSite
 from rustray._maps.records import Chunk, MapRequest, Report, Status
 from rustray._maps.saved.records import NewHashes, Saved
 from rustray._maps.state import MapState
 from rustray._maps.tracker import Conclusion
-from rustray._runtime.api import core
-from rustray._runtime.client.cancellation import Stopped
-from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.session import Session
-from rustray._runtime.console.cells import CellOutput
 from rustray._storage.durable.access import StoreAccess, in_local_store, in_store
 from rustray._storage.durable.results import size_limit
 

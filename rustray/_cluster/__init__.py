@@ -1,4 +1,4 @@
-"""The servers of a cluster. They build on `_runtime`.
+"""The servers of a cluster.
 
 - `head`: the control plane, and the replicated state.
 - `node`: the workers and the objects of one machine.

@@ -20,7 +20,7 @@ from rustray._base.model.health import HealthReport
 from rustray._base.model.ids import NodeNumber
 from rustray._base.model.rows import FunctionRow, NodeRow, NodeSample, Sample
 from rustray._base.wire.messages import queries
-from rustray._runtime.client import clock
+from rustray._client import clock
 
 if TYPE_CHECKING:
     from rustray._engines.calls import EngineFunction

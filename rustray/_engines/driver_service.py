@@ -1,6 +1,6 @@
 """The driver's answers to the workers of an engine. `programs` has the side of the workers.
 
-The file server of `_runtime/project/` is an object in the driver here, because the work ends with the program anyway.
+The file server of `_file_sync/` is an object in the driver here, because the work ends with the program anyway.
 Each program has its own, so an engine never gets a file that was meant for another cluster. It is created when the
 first worker needs a copy.
 """
@@ -16,14 +16,14 @@ from collections.abc import Callable
 from typing import Concatenate, ParamSpec, TypeVar
 
 from rustray._base.errors import RustRayError, SessionError
+from rustray._client.session import Session
 from rustray._engines import Engine
 from rustray._engines.programs import remove_copy
 from rustray._engines.records import CallServer, Hello, ProgramTag, StartSync
-from rustray._runtime.client.session import Session
-from rustray._runtime.project.cleanup import remove_unused_copies
-from rustray._runtime.project.file_server import ProjectFileServer
-from rustray._runtime.project.machines import ForeignCluster, VersionTables
-from rustray._runtime.project.program import LEAVE_S, ProgramFiles
+from rustray._file_sync.cleanup import remove_unused_copies
+from rustray._file_sync.file_server import ProjectFileServer
+from rustray._file_sync.machines import ForeignCluster, VersionTables
+from rustray._file_sync.program import LEAVE_S, ProgramFiles
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -10,16 +10,16 @@ import math
 import threading
 from collections.abc import Callable, Sequence
 
+from rustray._api.actors import ActorClass, ActorHandle, describe_handle
 from rustray._base.model.options import ActorOptions
 from rustray._base.wire.messages.tasks import Call, Notice, Streamed, StreamItem, TaskAnswer
+from rustray._client.records import SENT, Entry, Running, Task
+from rustray._client.session import Session
 from rustray._engines.backend import EngineBackend
 from rustray._engines.calls import EngineActor
-from rustray._runtime.api.actors import ActorClass, ActorHandle, describe_handle
-from rustray._runtime.client.records import SENT, Entry, Running, Task
-from rustray._runtime.client.session import Session
-from rustray._runtime.worker.coroutines import run_coroutine
-from rustray._runtime.worker.executor import TaskExecutor
-from rustray._runtime.worker.interruption import Interruption
+from rustray._worker.coroutines import run_coroutine
+from rustray._worker.executor import TaskExecutor
+from rustray._worker.interruption import Interruption
 
 
 def start(session: Session, cls: type, *args: object) -> ActorHandle:

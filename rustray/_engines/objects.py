@@ -6,8 +6,12 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+import rustray._pickling as serialization
 from rustray._base.errors import SessionError, error_packing
 from rustray._base.wire.messages.tasks import InStore, Result, TaskFailure
+from rustray._client.objects import ObjectTable, entries_of
+from rustray._client.records import BLOCK, ERROR, VALUE, Entry, Task, small_value
+from rustray._client.tasks import results_of, unpack_result
 from rustray._engines import Engine
 from rustray._engines.records import (
     Buffer,
@@ -21,10 +25,6 @@ from rustray._engines.records import (
     Sources,
 )
 from rustray._engines.views import SharedBuffers
-from rustray._pickling import serialization
-from rustray._runtime.client.objects import ObjectTable, entries_of
-from rustray._runtime.client.records import BLOCK, ERROR, VALUE, Entry, Task, small_value
-from rustray._runtime.client.tasks import results_of, unpack_result
 from rustray._storage.store.copy_on_write import OnRelease
 
 

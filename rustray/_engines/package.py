@@ -11,7 +11,7 @@ from importlib import util
 from pathlib import Path
 
 from rustray._base.wire.builds import BUILD, FOLDER
-from rustray._pickling.serialization.hooks import OnArrival
+from rustray._pickling.hooks import OnArrival
 
 INSTALLER_MODULE = "rustray_installer"
 """The name of `installer.py` in the archive. Importing it does not import RustRay."""

@@ -1,4 +1,4 @@
-"""Gives each task in a worker of an engine the files of its program, by the rules of `_runtime/project/`.
+"""Gives each task in a worker of an engine the files of its program, by the rules of `_file_sync/`.
 
 A Dask worker may serve several programs, and each has its own copy. All workers that see the folder of a copy share it.
 A worker that shares the program's own folder needs none. `driver_service` has the side of the driver.
@@ -22,20 +22,20 @@ from rustray._base.runtime_env.versions import installed
 from rustray._base.runtime_folder import runtime_folder
 from rustray._base.system.watch import FolderWatch
 from rustray._base.wire.messages.tasks import Notice
+from rustray._client.process_context import working_directory
+from rustray._client.project import ProjectLink, ProjectState
+from rustray._client.records import Running
 from rustray._engines import Engine
 from rustray._engines.channel import EngineChannel
 from rustray._engines.records import CallServer, Hello, Note, ProgramTag, StartSync
+from rustray._file_sync import files
+from rustray._file_sync.cleanup import KEEP_FILE, remove_copy_of_program
+from rustray._file_sync.copies import ProjectCopy
+from rustray._file_sync.file_server import FileServerCalls, ProjectFileServer
+from rustray._file_sync.guard import EVENTS, TEST_EVENTS, Guard, is_users_frame
+from rustray._file_sync.worker import WorkerFiles
 from rustray._integrations.file_events import report_file_events
-from rustray._runtime.client.process_context import working_directory
-from rustray._runtime.client.project import ProjectLink, ProjectState
-from rustray._runtime.client.records import Running
-from rustray._runtime.project import files
-from rustray._runtime.project.cleanup import KEEP_FILE, remove_copy_of_program
-from rustray._runtime.project.copies import ProjectCopy
-from rustray._runtime.project.file_server import FileServerCalls, ProjectFileServer
-from rustray._runtime.project.guard import EVENTS, TEST_EVENTS, Guard, is_users_frame
-from rustray._runtime.project.worker import WorkerFiles
-from rustray._runtime.worker.channel import running
+from rustray._worker.channel import running
 
 P = ParamSpec("P")
 T = TypeVar("T")

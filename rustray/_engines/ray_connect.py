@@ -18,8 +18,8 @@ from rustray._base.system.programs import send_signal
 from rustray._base.system.watch import FolderWatch
 from rustray._engines import ray_package, unsupported
 from rustray._engines.ray_engine import RayEngine
-from rustray._runtime.project.folders import UNDECIDED, Root
-from rustray._runtime.project.outer_files import ProjectScanner
+from rustray._file_sync.folders import UNDECIDED, Root
+from rustray._file_sync.outer_files import ProjectScanner
 
 START_ATTEMPTS = 3
 WORKER_START_S = 600

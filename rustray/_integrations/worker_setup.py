@@ -14,12 +14,7 @@ from typing import Any
 from rustray._base import patches
 from rustray._base.system.modules import imported
 from rustray._integrations import host
-from rustray._integrations.registry import (
-    WITH_SETTINGS,
-    WITH_WORKER_SETUP,
-    integration,
-    integration_name,
-)
+from rustray._integrations.registry import WITH_SETTINGS, WITH_WORKER_SETUP, integration, integration_name
 from rustray._integrations.settings import cell_settings
 from rustray._integrations.settings.call_settings import LIBRARIES
 from rustray._integrations.settings.task_settings import task_settings

@@ -14,8 +14,8 @@ from typing import NamedTuple
 from rustray._base.errors.error_packing import error_text, read_summary
 from rustray._base.errors.short_values import date_text, rounded, without_url_secrets
 from rustray._base.text.code import ErrorKind, kind_of, short_traceback
+from rustray._client.losses import error_line
 from rustray._maps.records import Point
-from rustray._runtime.client.losses import error_line
 
 MAX_GROUPS = 5
 """The card shows this many kinds of errors, and only counts the other failures."""

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import statistics
 
+from rustray._api.progress import SLOW_FACTOR, SLOW_S
 from rustray._base.advice import is_hidden
 from rustray._base.text import counted, duration, rate_text, short_duration, state_and_time, time_left
+from rustray._console.bars import task_counts
+from rustray._console.cells import running_cell
 from rustray._integrations.ipykernel import is_interactive
 from rustray._maps.failures import MAX_NAMED, CardLine
 from rustray._maps.records import Advice, Origin, Refusal, RunningElement, Status
 from rustray._maps.state import MapState
-from rustray._runtime.api.progress import SLOW_FACTOR, SLOW_S
-from rustray._runtime.console.bars import task_counts
-from rustray._runtime.console.cells import running_cell
 
 MAX_NOTES = 5
 NAMED_FACTOR = 2.0

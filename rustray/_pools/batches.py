@@ -17,15 +17,15 @@ from typing import Any, NoReturn
 from rustray._base.errors import SessionError, TaskCancelledError
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.wire.messages.tasks import Notice, Stall
+from rustray._client.records import Task
+from rustray._client.session import auto_init
+from rustray._console.output import output_of
 from rustray._maps import paces
 from rustray._maps.plan import Batch, Plan
 from rustray._maps.records import Outcome
 from rustray._pools.call_queue import CallQueue
 from rustray._pools.sending import PackedChunk, Submission, name_of
 from rustray._pools.workers import TaskWorkers, Workers
-from rustray._runtime.client.records import Task
-from rustray._runtime.client.session import auto_init
-from rustray._runtime.console.output import output_of
 from rustray._values.encoding import decode
 
 GROUP_S = 0.005

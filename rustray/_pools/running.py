@@ -12,17 +12,17 @@ from dataclasses import dataclass, field
 from time import perf_counter
 
 from rustray._base.errors import DeserializationError
+from rustray._client.session import current
 from rustray._integrations.multiprocessing import name_process
 from rustray._integrations.random_numbers import Seed, start_stream
 from rustray._maps.records import Elements, Outcome
 from rustray._maps.worker.batch import ElementLoop
-from rustray._pickling.serialization.copies import Copy, add_cache
+from rustray._pickling.copies import Copy, add_cache
 from rustray._pools.chunks import Call, CallChunk, ChunkResult
 from rustray._pools.variables import WorkerVariables
-from rustray._runtime.client.session import current
-from rustray._runtime.worker.channel import running
-from rustray._runtime.worker.executor import arguments_text
-from rustray._runtime.worker.process_exit import finish_pool_process
+from rustray._worker.channel import running
+from rustray._worker.executor import arguments_text
+from rustray._worker.process_exit import finish_pool_process
 
 
 @dataclass(eq=False)

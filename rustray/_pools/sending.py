@@ -15,23 +15,23 @@ from weakref import WeakValueDictionary
 
 import cloudpickle
 
+import rustray._pickling as serialization
 from rustray._base.errors import SerializationError
 from rustray._base.system.modules import imported
+from rustray._client.records import INLINE_LIMIT
+from rustray._client.session import Session, auto_init
 from rustray._integrations.multiprocessing import needs_inheritance
 from rustray._integrations.registry import integration
 from rustray._integrations.settings import call_settings
 from rustray._integrations.settings.cell_settings import read_settings
 from rustray._maps.random_numbers import Splitter
-from rustray._pickling import serialization
-from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.global_names import global_names
-from rustray._pickling.serialization.modules import is_local
-from rustray._pickling.serialization.namespaces import PoolCode, SentNamespaces
-from rustray._pickling.serialization.snapshot import PackedSnapshot
+from rustray._pickling.changes import Watch
+from rustray._pickling.global_names import global_names
+from rustray._pickling.modules import is_local
+from rustray._pickling.namespaces import PoolCode, SentNamespaces
+from rustray._pickling.snapshot import PackedSnapshot
 from rustray._pools.chunks import Call, CallChunk, Function, SentCode
 from rustray._pools.pickles import CodeById, PickledValue
-from rustray._runtime.client.records import INLINE_LIMIT
-from rustray._runtime.client.session import Session, auto_init
 
 
 class _Snapshot(NamedTuple):

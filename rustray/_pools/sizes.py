@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from rustray._api.core import cluster_resources, get, remote
 from rustray._base.model.options import ActorOptions, TaskOptions
-from rustray._runtime.api.core import cluster_resources, get, remote
-from rustray._runtime.client.capacity import max_cpus, nodes_with_cpus
+from rustray._client.capacity import max_cpus, nodes_with_cpus
 
 _PLACEMENT = frozenset({"label_selector", "placement_group", "scheduling_strategy"})
 """The options with which the user chooses nodes."""

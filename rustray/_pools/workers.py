@@ -14,21 +14,21 @@ from concurrent.futures.process import BrokenProcessPool
 from functools import partial
 from typing import Any
 
+from rustray._api.actors import ActorHandle
+from rustray._api.core import cancel, get, kill, remote, wait
+from rustray._api.functions import RemoteFunction
 from rustray._base import errors
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages.queries import ListWorkerLoads
+from rustray._client.objects import ObjectRef, dismiss_error
+from rustray._client.records import Sink
+from rustray._client.session import auto_init, is_connected
 from rustray._integrations.settings import call_settings
 from rustray._maps.records import Elements, Outcome
 from rustray._pools import sizes
 from rustray._pools.chunks import ChunkResult
 from rustray._pools.running import ChunkRunner, PoolProcess
 from rustray._pools.sending import PackedChunk, Sender, Submission
-from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.api.core import cancel, get, kill, remote, wait
-from rustray._runtime.api.functions import RemoteFunction
-from rustray._runtime.client.objects import ObjectRef, dismiss_error
-from rustray._runtime.client.records import Sink
-from rustray._runtime.client.session import auto_init, is_connected
 
 EXIT_S = 10.0
 """Seconds to wait for processes that are ending. A process on a hanging disk must not block the script forever."""

@@ -12,22 +12,22 @@ from dataclasses import dataclass
 from pickle import PickleBuffer
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import rustray._pickling as serialization
 from rustray._base.errors import RustRayError
 from rustray._base.errors.short_values import rounded, short
 from rustray._base.model.atoms import NUMBERS
 from rustray._base.system.buffers import pickle_buffer
+from rustray._client.inputs import outline
+from rustray._client.objects import ObjectRef, value_of
+from rustray._client.records import INLINE_LIMIT
+from rustray._fingerprints import LIVE_VALUES
 from rustray._integrations import class_name
-from rustray._pickling import serialization
-from rustray._pickling.serialization import nans
-from rustray._pickling.serialization.hooks import NUMPY_NUMBERS, reducers
-from rustray._runtime.client.inputs import outline
-from rustray._runtime.client.objects import ObjectRef, value_of
-from rustray._runtime.client.records import INLINE_LIMIT
-from rustray._runtime.fingerprints import LIVE_VALUES
+from rustray._pickling import nans
+from rustray._pickling.hooks import NUMPY_NUMBERS, reducers
 from rustray.stable import stable_name
 
 if TYPE_CHECKING:
-    from rustray._pickling.serialization.pickler import Series
+    from rustray._pickling.pickler import Series
 
 _LIVE = {bytes([len(name)]) + name.encode(): name for name in LIVE_VALUES}
 """A pickle has the length of a name before the name. So a user's `_load_reference` is not taken for `_load_ref`."""

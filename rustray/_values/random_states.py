@@ -17,7 +17,7 @@ from rustray._base import patches
 from rustray._base.system.modules import imported
 from rustray._integrations.random_numbers import StateMark, dump_state, load_state
 from rustray._integrations.worker_setup import AfterImport
-from rustray._pickling.serialization.random_generators import GENERATORS
+from rustray._pickling.random_generators import GENERATORS
 
 _FINDERS = dict(GENERATORS[name] for name in ("Random", "RandomState", "Generator"))
 _IGNORE_NAMES = {"torch": "torch.random"}

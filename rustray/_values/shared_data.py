@@ -13,10 +13,10 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from rustray._integrations.cloudpickle import by_identity, identity_of
-from rustray._pickling.serialization import copies, modules
-from rustray._pickling.serialization.local.nodes import is_internal
-from rustray._pickling.serialization.local.own_changes import is_loaded_lazily, looks_like_memo
-from rustray._pickling.serialization.local.writers import functions_in, writers_of
+from rustray._pickling import copies, modules
+from rustray._pickling.local_modules.nodes import is_internal
+from rustray._pickling.local_modules.own_changes import is_loaded_lazily, looks_like_memo
+from rustray._pickling.local_modules.writers import functions_in, writers_of
 from rustray._values.inventory import Role, role_of
 
 

@@ -10,14 +10,14 @@ import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypedDict, Unpack
 
+from rustray._api.core import get, wait
+from rustray._api.functions import RemoteFunction
 from rustray._base.model.ids import is_internal_name
 from rustray._base.wire.messages.queries import ListActorNames, ListNodes
 from rustray._base.wire.security import split_address
-from rustray._pickling.serialization import deregister_serializer, register_serializer
-from rustray._runtime.api.core import get, wait
-from rustray._runtime.api.functions import RemoteFunction
-from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.session import current
+from rustray._client.objects import ObjectRef
+from rustray._client.session import current
+from rustray._pickling import deregister_serializer, register_serializer
 from rustray.util import scheduling_strategies
 from rustray.util.actor_pool import ActorPool
 from rustray.util.check_serialize import inspect_serializability

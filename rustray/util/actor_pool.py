@@ -6,10 +6,10 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
+from rustray._api.actors import ActorHandle
+from rustray._api.core import get, wait
 from rustray._base.errors import ActorDiedError
-from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.api.core import get, wait
-from rustray._runtime.client.objects import ObjectRef
+from rustray._client.objects import ObjectRef
 
 Work = Callable[[ActorHandle, Any], ObjectRef | list[ObjectRef]]
 

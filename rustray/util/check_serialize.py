@@ -39,7 +39,7 @@ def inspect_serializability(
     --------
     >>> inspect_serializability(train)  # train: global 'lock' used by train(): cannot pickle '_thread.lock' object
     """
-    from rustray._pickling.serialization.unpicklable import find_unpicklable
+    from rustray._pickling.unpicklable import find_unpicklable
 
     name = name or str(getattr(base_obj, "__qualname__", type(base_obj).__name__))
     path, reason, part, parent, _variable = find_unpicklable(base_obj)

@@ -26,13 +26,13 @@ from dask.local import get_async, nested_get
 from dask.typing import Key
 from dask.utils import key_split
 
+from rustray._api import core
+from rustray._api.functions import RemoteFunction
 from rustray._base.advice import advise
 from rustray._base.errors import UnsupportedError
+from rustray._client.capacity import max_cpus
+from rustray._client.objects import ObjectRef
 from rustray._integrations.dask import Annotations, ChangingWindow, separate_writes
-from rustray._runtime.api import core
-from rustray._runtime.api.functions import RemoteFunction
-from rustray._runtime.client.capacity import max_cpus
-from rustray._runtime.client.objects import ObjectRef
 
 # Dask's own default is "disk", which writes to a folder of one machine. Tasks on other machines would lose these rows
 # without an error.

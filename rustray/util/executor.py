@@ -10,13 +10,13 @@ from functools import partial
 from typing import Any, TypeVar
 
 from rustray._base.model.options import ActorOptions, TaskOptions
+from rustray._client.session import is_connected
 from rustray._pools.batches import BatchedMap
 from rustray._pools.call_queue import CallQueue
 from rustray._pools.chunks import Call
 from rustray._pools.sending import Submission
 from rustray._pools.sizes import capacity, wait_for_first_node
 from rustray._pools.workers import ActorWorkers, TaskWorkers, Workers
-from rustray._runtime.client.session import is_connected
 
 T = TypeVar("T")
 TASKS_PER_SLOT = 2

@@ -20,15 +20,15 @@ from multiprocessing.pool import _helper_reraises_exception, mapstar, starmapsta
 from queue import SimpleQueue
 from typing import Any
 
+from rustray._api.connect import init
+from rustray._api.core import get, wait
 from rustray._base.errors import ActorDiedError, SerializationError
 from rustray._base.model.options import ActorOptions
+from rustray._client.session import current_or_none
 from rustray._pools.chunks import Call
 from rustray._pools.sending import PackedChunk, Submission
 from rustray._pools.sizes import capacity, wait_for_first_node
 from rustray._pools.workers import ActorWorkers
-from rustray._runtime.api.connect import init
-from rustray._runtime.api.core import get, wait
-from rustray._runtime.client.session import current_or_none
 
 __all__ = ["Pool", "TimeoutError"]
 

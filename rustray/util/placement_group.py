@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
+from rustray._api import core
+from rustray._api.functions import RemoteFunction
 from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError
 from rustray._base.model import option_checks
 from rustray._base.model.ids import PlacementGroupID
@@ -22,10 +24,8 @@ from rustray._base.model.rows import GroupRow
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy, check_label_selector
 from rustray._base.wire.messages.queries import CreateGroup, FindGroup, ListGroups, RemoveGroup
 from rustray._base.wire.messages.specs import GroupSpec
-from rustray._runtime.api import core
-from rustray._runtime.api.functions import RemoteFunction
-from rustray._runtime.client.objects import ObjectRef, dismiss_error
-from rustray._runtime.client.session import auto_init, current
+from rustray._client.objects import ObjectRef, dismiss_error
+from rustray._client.session import auto_init, current
 
 VALID_PLACEMENT_GROUP_STRATEGIES = ("PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD")
 

@@ -12,11 +12,11 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from rustray._api.actors import ActorHandle
+from rustray._api.core import cancel, get, kill, remote, wait
 from rustray._base.errors import ActorDiedError, GetTimeoutError, OptionError, RustRayError
-from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.api.core import cancel, get, kill, remote, wait
-from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.session import current_or_none
+from rustray._client.objects import ObjectRef
+from rustray._client.session import current_or_none
 
 __all__ = ["Empty", "Full", "Queue"]
 

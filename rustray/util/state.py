@@ -24,8 +24,8 @@ from rustray._base.text import byte_size, duration
 from rustray._base.text.cluster import node_resources
 from rustray._base.text.table import Column, Row, Table
 from rustray._base.wire.messages import queries
-from rustray._runtime.client.cancellation import unfinished_tasks
-from rustray._runtime.client.session import Session, current
+from rustray._client.cancellation import unfinished_tasks
+from rustray._client.session import Session, current
 
 __all__ = [
     "get_actor",
@@ -456,7 +456,7 @@ STATES = {
     "sent": "SUBMITTED_TO_WORKER",
     "running": "RUNNING",
 }
-"""Ray's name of each state in `client.describe`."""
+"""Ray's name of each state in `_client.describe`."""
 OUTCOMES = {OK: "FINISHED", FAILED: "FAILED", CANCELLED: "CANCELLED"}
 
 

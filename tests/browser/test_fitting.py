@@ -6,7 +6,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page
 
-from rustray._ui import dashboard
+import rustray._dashboard as dashboard
 
 SCRIPT = Path(dashboard.__file__).with_name("elements.js")
 NAME = "a_long_function_name_17"

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page
 
+import rustray._dashboard as dashboard
 from rustray._base.text.colours import OF_RUNS
-from rustray._ui import dashboard
 
 FOLDER = Path(dashboard.__file__).parent
 SHOW = """rows => {

@@ -39,7 +39,7 @@ def test_each_tool_is_defined_in_its_file() -> None:
     for tool, file in rows:
         folder = ROOT / "rustray"
         if not file.startswith("_"):
-            folder /= "_pickling/serialization"
+            folder /= "_pickling"
         assert re.search(rf"^(def |class )?{tool}\b", (folder / file).read_text(), re.MULTILINE), tool
 
 

@@ -52,7 +52,7 @@ def test_pyright_finds_exactly_the_mistakes(tmp_path: Path, monkeypatch: pytest.
     [("TaskKeywords", TaskOptions), ("ActorKeywords", ActorOptions), ("MethodKeywords", MethodOptions)],
 )
 def test_type_checkers_know_every_option(name: str, options: type) -> None:
-    stub = ast.parse((ROOT / "rustray/_runtime/api/signatures.pyi").read_text())
+    stub = ast.parse((ROOT / "rustray/_api/signatures.pyi").read_text())
     classes = {node.name: node for node in stub.body if isinstance(node, ast.ClassDef)}
 
     def keywords(cls: ast.ClassDef) -> set[str]:

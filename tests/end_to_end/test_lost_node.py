@@ -10,10 +10,10 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import ListRuns
+from rustray._client.session import current
+from rustray._magics.commands.run_list import RunList
 from rustray._maps.saved.writing.segments import saved_addresses
-from rustray._runtime.client.session import current
 from rustray._storage.durable.runs import RunStore
-from rustray._ui.notebook.line_commands.run_list import RunList
 from rustray.errors import SessionError
 from rustray.testing import Cluster
 from rustray.util.multiprocessing import Pool

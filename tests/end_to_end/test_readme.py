@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from rustray._ui import cli
-from rustray._ui.cli import runs as runs_command
+import rustray._cli as cli
+from rustray._cli import runs as runs_command
 from rustray.testing import Cluster
 from tests.conftest import folder_until_exit
 from tests.support import ROOT, eventually, run_program, rustray_command, ticks
@@ -286,7 +286,7 @@ def test_a_cell_survives_a_restart_of_the_kernel(
 
 def test_the_dashboard_shows_a_task_while_the_kernel_is_busy(notebook: Notebook) -> None:
     # No page is open that would report the widget as visible.
-    succeed(notebook, "from rustray._ui.dashboard import widget\nwidget.VISIBLE_S = 3600.0")
+    succeed(notebook, "from rustray._dashboard import widget\nwidget.VISIBLE_S = 3600.0")
     shown = succeed(notebook, "panels = rustray.dashboard('tasks')\ndisplay(panels)")
     notebook.announce_page(shown)
     succeed(

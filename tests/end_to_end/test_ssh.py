@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 from rustray._base.wire.deduplication.protocol import MIN_BYTES
-from rustray._pickling.serialization import ALIGNED_FROM
-from rustray._pickling.serialization.snapshot import SMALL_BUFFER_BYTES
-from rustray._runtime.client.records import INLINE_LIMIT
-from rustray._runtime.client.repeated_parts import MIN_PART, OWN_OBJECT
+from rustray._client.records import INLINE_LIMIT
+from rustray._client.repeated_parts import MIN_PART, OWN_OBJECT
+from rustray._pickling import ALIGNED_FROM
+from rustray._pickling.snapshot import SMALL_BUFFER_BYTES
 from tests.support.notebook import Notebook, Shown
 from tests.support.ssh_server import SshServer, notebook_on, ssh_server
 

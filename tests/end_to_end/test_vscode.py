@@ -16,7 +16,7 @@ from tests.support.vscode import VsCodeNotebook
 
 IMPORTS = "%load_ext rustray\nimport subprocess\nfrom tests.support import tick"
 NODE_PID = """from rustray._base.wire.messages.queries import ListNodes
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 current().requests.query(ListNodes())[0]["pid"]
 """
 COUNTER = """%%actor counter

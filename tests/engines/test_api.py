@@ -30,7 +30,7 @@ from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool
 from tests.support import eventually, tick, ticks
 from tests.support.map_counts import check_counts_of_maps
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 LARGE = 1_000_000
 """Numbers in an array that does not fit into a message."""

@@ -19,7 +19,7 @@ import pytest
 
 import rustray
 import rustray.util.joblib  # registers the backend
-from rustray._pickling.serialization.local import turns
+from rustray._pickling.local_modules import turns
 from rustray.errors import RuntimeEnvSetupError
 from rustray.util.queue import Queue
 from tests.engines.test_dask_clusters import LOCAL, distributed

@@ -92,7 +92,7 @@ def test_the_stop_button_interrupts_or_names_the_iterations(
         return notebook.finish(cell)
 
     pods.add_worker("only")
-    run(notebook, f"marks = '{tmp_path}'\nfrom rustray._runtime.client import cancellation")
+    run(notebook, f"marks = '{tmp_path}'\nfrom rustray._client import cancellation")
     run(notebook, f"cancellation.KILL_S = {START_S}")
     shown = stop("while True: time.sleep(0.1)")
     assert (tmp_path / "ended").exists() and "still running" not in shown.card

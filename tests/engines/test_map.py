@@ -15,8 +15,8 @@ import pytest
 
 import rustray
 from rustray import errors
-from rustray._runtime.client.session import current
-from rustray._runtime.fingerprints.files.stamps import Paths
+from rustray._client.session import current
+from rustray._fingerprints.files.stamps import Paths
 from tests.support import Gate, eventually
 from tests.support.notes import notes_of
 from tests.support.streams import streams_of

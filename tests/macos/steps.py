@@ -100,7 +100,7 @@ def file_lock():
 
 def workers_and_zygote_are_no_forks():
     worker = psutil.Process(get(rustray.remote(lambda: os.getpid()).remote()))
-    assert "rustray._runtime.worker" in worker.cmdline()
+    assert "rustray._worker" in worker.cmdline()
     assert "rustray._cluster.node.zygote" in worker.parent().cmdline()
 
 

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.model import ids
+from rustray._client.actors import ActorChannel
+from rustray._client.records import Task
 from rustray._cluster.head import records
 from rustray._cluster.head.control_plane import Head
 from rustray._cluster.scheduler import events
-from rustray._runtime.client.actors import ActorChannel
-from rustray._runtime.client.records import Task
 from tests.simulation.clients import error_text
 from tests.simulation.ends import Ends
 from tests.support import invariants

@@ -15,12 +15,12 @@ from rustray._base.errors import RustRayError, SessionError, error_packing
 from rustray._base.wire.frames import ConnectionClosed
 from rustray._base.wire.messages import Dispatcher, Message, client_node
 from rustray._base.wire.messages.tasks import TaskAnswer, TaskFailure
-from rustray._runtime.client.actors import ActorChannel, Actors
-from rustray._runtime.client.functions import Code
-from rustray._runtime.client.leases import LeaseManager
-from rustray._runtime.client.project import ProjectLink
-from rustray._runtime.client.records import FAILED, FINISHED, Entry, Task, WorkerHooks
-from rustray._runtime.client.unread_errors import UnreadErrors
+from rustray._client.actors import ActorChannel, Actors
+from rustray._client.functions import Code
+from rustray._client.leases import LeaseManager
+from rustray._client.project import ProjectLink
+from rustray._client.records import FAILED, FINISHED, Entry, Task, WorkerHooks
+from rustray._client.unread_errors import UnreadErrors
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection
 from tests.support.task_invariants import check_tasks
@@ -131,7 +131,7 @@ class _Tasks:
 
 
 class Session:
-    """Replaces `rustray._runtime.client.session.Session`."""
+    """Replaces `rustray._client.session.Session`."""
 
     def __init__(self, cluster: Cluster, loop: VirtualLoop, connection: Connection) -> None:
         self.cluster = cluster

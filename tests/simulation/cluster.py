@@ -270,10 +270,10 @@ class _FailOnLoggedError(logging.Handler):
 
     def __enter__(self) -> None:
         from rustray._base.wire import channels
+        from rustray._client.task_queue import SchedulingClass
         from rustray._cluster.head import connections
         from rustray._cluster.node import monitor, neighbours, server
         from rustray._cluster.node import server as node_process
-        from rustray._runtime.client.task_queue import SchedulingClass
 
         clock = self._cluster.clock
         time = SimpleNamespace(monotonic=lambda: clock.now, time=clock.wall)

@@ -12,7 +12,7 @@ from rustray._base.wire.messages.client_node import ActorArguments, Ask, CreateA
 from rustray._base.wire.messages.directions import NodeToClient
 from rustray._base.wire.messages.queries import FindActor, KvPut
 from rustray._base.wire.messages.specs import Changes
-from rustray._runtime.client.actors import ActorChannel
+from rustray._client.actors import ActorChannel
 from tests.simulation.clients import Session
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection

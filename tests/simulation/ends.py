@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from rustray._client.records import Task
 from rustray._cluster.head import records
 from rustray._cluster.head.control_plane import Head
-from rustray._runtime.client.records import Task
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster

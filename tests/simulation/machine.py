@@ -18,7 +18,7 @@ from unittest import mock
 from rustray._base.wire.frames import ConnectionClosed, FrameReader, encode_parts
 from rustray._base.wire.messages import Message
 from rustray._base.wire.messages.client_node import Hold, HoldFor, Publish, Release, Retract
-from rustray._runtime.client import clock as client_clock
+from rustray._client import clock as client_clock
 from tests.simulation.clock import Clock, VirtualLoop
 
 _LENGTH = struct.Struct("<I")
@@ -284,9 +284,9 @@ class Store:
 def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
     """Let the modules of nodes and clients use `kernel`, and `dial` for channels."""
     from rustray._base.wire import page
+    from rustray._client import actors, leases
     from rustray._cluster.node import agent, client_messages, clients, head_link, relays, worker_pool
     from rustray._cluster.node import leases as node_leases
-    from rustray._runtime.client import actors, leases
 
     os = SimpleNamespace(
         close=kernel.close,

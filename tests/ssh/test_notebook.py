@@ -471,8 +471,8 @@ def test_the_page_of_a_run_has_its_results_and_skips_on_the_server(notebook: Lap
     notebook.ok(
         "import time\n"
         "from rustray._base.wire.messages.queries import SkipElement\n"
-        "from rustray._runtime.client.session import current\n"
-        "from rustray._ui.dashboard.run_page import page_data\n"
+        "from rustray._client.session import current\n"
+        "from rustray._dashboard.run_page import page_data\n"
         "def view():\n    return rustray.runs('paged')[0]._view"
     )
     notebook.ok(

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 import psutil
 
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from rustray._base.errors import MapError
-from rustray._runtime.fingerprints.files.events import unobserved
+from rustray._fingerprints.files.events import unobserved
 from tests.support.loops import described, random_loop
 
 SETUP = """

@@ -9,11 +9,11 @@ from typing import Any
 
 from rich.console import Console
 
+from rustray._api.status import query_status
 from rustray._base.wire.messages.queries import GetHealthReport
+from rustray._cli.top import render
 from rustray._cluster.deploy.local_health import restartable
-from rustray._runtime.api.status import query_status
-from rustray._ui.cli.top import render
-from rustray._ui.dashboard.feed import Feed
+from rustray._dashboard.feed import Feed
 
 
 def agreed_states(query: Any, cluster: str = "") -> dict[str, str]:

@@ -9,7 +9,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import StoreStats
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.support import eventually
 from tests.support.fixtures import cluster_fixture
 

@@ -24,13 +24,13 @@ from rustray._base.wire.messages.tasks import (
     ToSubmitter,
 )
 from rustray._base.wire.page import LeasePage, new_page
-from rustray._runtime.client.functions import Code
-from rustray._runtime.client.node_backend import NodeBackend
-from rustray._runtime.client.reactor import NEVER
-from rustray._runtime.client.records import ERROR
-from rustray._runtime.client.session import Session
-from rustray._runtime.client.task_queue import SchedulingClass
-from rustray._runtime.client.tasks import TaskTemplate
+from rustray._client.functions import Code
+from rustray._client.node_backend import NodeBackend
+from rustray._client.reactor import NEVER
+from rustray._client.records import ERROR
+from rustray._client.session import Session
+from rustray._client.task_queue import SchedulingClass
+from rustray._client.tasks import TaskTemplate
 
 KEY, CODE = b"class", b"code"
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import rustray
-from rustray._runtime.client.session import current
-from rustray._ui.dashboard.feed import Feed
+from rustray._client.session import current
+from rustray._dashboard.feed import Feed
 from rustray.util.state import summarize_tasks
 from tests.support import eventually
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 WORKER = """
 import sys
-from rustray._pickling.serialization import deserialize, serialize_code
+from rustray._pickling import deserialize, serialize_code
 while True:
     size = int.from_bytes(sys.stdin.buffer.read(8), "little")
     if not size:
@@ -21,7 +21,7 @@ while True:
 """
 PROGRAM = """
 import subprocess, sys
-from rustray._pickling.serialization import deserialize, serialize, serialize_code
+from rustray._pickling import deserialize, serialize, serialize_code
 
 class Worker:
     def __init__(self):

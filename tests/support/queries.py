@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rustray._base.wire.messages import queries
-from rustray._ui.dashboard.feed import QUERIES
+from rustray._dashboard.feed import QUERIES
 
 _NAMES: dict[object, str] = {
     **{kind: name for name, kind in QUERIES.items()},

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from tests.support.notebook import Notebook, Shown
 
-LOW_LIMIT = "from rustray._ui.notebook.cells import plain_cell\nplain_cell.REMOTE_BYTES = 1_500_000"
+LOW_LIMIT = "from rustray._magics.cells import plain_cell\nplain_cell.REMOTE_BYTES = 1_500_000"
 """A cell after which values from other nodes wait on the cluster at a size that tests can afford."""
 NAMES = "a", "b", "c"
 SIZES = 10, 300_000

@@ -10,8 +10,8 @@ from typing import Any
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages.client_node import Abandon
 from rustray._base.wire.messages.directions import ClientToNode
-from rustray._runtime.client.reactor import Reactor
-from rustray._runtime.client.records import VALUE, Entry
+from rustray._client.reactor import Reactor
+from rustray._client.records import VALUE, Entry
 from tests.support import eventually
 
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from rustray._base.errors import MapError, ResumeError
-from rustray._runtime.fingerprints.files.events import unobserved
+from rustray._fingerprints.files.events import unobserved
 
 _NOISES = {
     "np.random.random()": "",

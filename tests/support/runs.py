@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rustray._base.model.runs import Run, RunDetails
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, StopRun
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.support import eventually
 
 

@@ -16,10 +16,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 from unittest import mock
 
-from rustray._runtime import client
-from rustray._runtime.client.actors import ActorChannel
-from rustray._runtime.client.objects import ObjectTable
-from rustray._runtime.client.records import (
+import rustray._client as client
+from rustray._client.actors import ActorChannel
+from rustray._client.objects import ObjectTable
+from rustray._client.records import (
     INTERRUPTED,
     PENDING,
     QUEUED,
@@ -30,8 +30,8 @@ from rustray._runtime.client.records import (
     Task,
     TaskState,
 )
-from rustray._runtime.client.session import Session
-from rustray._runtime.client.task_queue import SchedulingClass
+from rustray._client.session import Session
+from rustray._client.task_queue import SchedulingClass
 
 
 def check_tasks(targets: Iterable[Target], waiting: Mapping[int, Task], known: Iterable[Task] = ()) -> None:
@@ -122,14 +122,14 @@ def checked_locks() -> Iterator[None]:
 @functools.cache
 def methods_that_need_the_lock() -> list[tuple[type, str, Callable[..., Any]]]:
     modules = [
-        importlib.import_module(f"rustray._runtime.client.{one.name}")
+        importlib.import_module(f"rustray._client.{one.name}")
         for one in pkgutil.iter_modules(client.__path__)
     ]
     classes = {cls for module in modules for cls in vars(module).values() if isinstance(cls, type)}
     return [
         (cls, name, method)
         for cls in classes
-        if cls.__module__.startswith("rustray._runtime.client.")
+        if cls.__module__.startswith("rustray._client.")
         for name, method in vars(cls).items()
         if inspect.isfunction(method) and re.search(r"caller\s+has\s+the\s+lock", method.__doc__ or "")
     ]

@@ -39,7 +39,7 @@ def hold_the_lock(path=None):
     libc.pthread_mutex_lock(mutex)  # blocks
 
 def run_elements(*functions):
-    hooks = rustray._runtime.client.session.current().hooks
+    hooks = rustray._client.session.current().hooks
     clock, results = hooks.clock(hooks.running()), []
     for index, function in enumerate(functions):
         try:

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import rustray
-from rustray._runtime.client import imports
-from rustray._runtime.client.session import auto_init
+from rustray._client import imports
+from rustray._client.session import auto_init
 from rustray.experimental.queries import ListWorkers
 from tests.support import WAIT_S, eventually
 

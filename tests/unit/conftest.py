@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline
+from rustray._pickling import modules
+from rustray._pickling.local_modules import baseline
 from tests.support.clocks import ManualClock
 
 
@@ -29,7 +29,7 @@ def remove_traces_of_shells() -> Iterator[None]:
 def clock(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
     """Stops the time of the client's state machines."""
     made = ManualClock()
-    monkeypatch.setattr("rustray._runtime.client.clock.now", made.monotonic)
+    monkeypatch.setattr("rustray._client.clock.now", made.monotonic)
     return made
 
 

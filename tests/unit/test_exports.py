@@ -7,7 +7,7 @@ import pkgutil
 import pytest
 
 import rustray
-from rustray._ui import cli
+import rustray._cli as cli
 
 
 def without_private(names: list[str]) -> set[str]:

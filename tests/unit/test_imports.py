@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pkgutil
 import re
 import subprocess
 import sys
@@ -40,16 +41,16 @@ BY_NAME = {
 
 # What a driver or a worker imports before the user's own code runs.
 CLIENTS = (
-    "rustray._runtime.api",
-    "rustray._runtime.client",
-    "rustray._runtime.console",
+    "rustray._api",
+    "rustray._client",
+    "rustray._console",
     "rustray._cluster.deploy.discovery",
     "rustray._cluster.deploy.processes",
     "rustray._cluster.deploy.registry",
-    "rustray._runtime.worker",
+    "rustray._worker",
 )
 # Workers import these after asyncio.
-LATE = ("rustray._runtime.worker.coroutines", "rustray._runtime.worker.debugger")
+LATE = ("rustray._worker.coroutines", "rustray._worker.debugger")
 
 # Drivers and workers must not load these. The threads of gRPC do not survive a fork. The others cost start-up time
 # and memory in every process.
@@ -89,6 +90,18 @@ def test_import_cycles_are_small(graph: grimp.ImportGraph) -> None:
     }
     large = [" ".join(cycle) for cycle in cycles if len(cycle) > MAX_CYCLE]
     assert not large, "\n".join(large)
+
+
+def test_each_private_module_that_a_string_names_exists() -> None:
+    """A move would silently switch off the code that compares the name of a module with such a string."""
+    names = {
+        name.rstrip(".")
+        for path in PACKAGE.rglob("*.py")
+        for name in MODULE_IN_TEXT.findall(path.read_text())
+    }
+    private = [name for name in names if name.startswith("rustray._") and name != "rustray._"]
+    assert len(private) > 10
+    assert not [name for name in private if name not in ALL and not pkgutil.resolve_name(name)]
 
 
 def test_modules_with_computed_names_are_known() -> None:

@@ -8,7 +8,7 @@ import re
 import subprocess
 import sys
 
-from rustray._ui.dashboard.feed import TABS
+from rustray._dashboard.feed import TABS
 
 from ..support import ROOT
 

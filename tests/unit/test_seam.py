@@ -32,13 +32,13 @@ def test_no_class_outside_the_client_inherits_from_a_class_of_the_client() -> No
     heirs = []
     for path in (ROOT / "rustray").rglob("*.py"):
         source = path.read_text()
-        if path.parent.name == "client" or "rustray._runtime.client" not in source:
+        if path.parent.name == "_client" or "rustray._client" not in source:
             continue
         nodes = list(ast.walk(ast.parse(source)))
         imports = [
             node
             for node in nodes
-            if isinstance(node, ast.ImportFrom) and "rustray._runtime.client" in str(node.module)
+            if isinstance(node, ast.ImportFrom) and "rustray._client" in str(node.module)
         ]
         names = {alias.asname or alias.name for node in imports for alias in node.names}
         for cls in (node for node in nodes if isinstance(node, ast.ClassDef)):
@@ -51,7 +51,7 @@ WORKER = """
 import pickle, sys
 
 sys.modules.update(dict.fromkeys(("msgspec", "setproctitle", "pathspec", "platformdirs", "psutil", "grpc", "xxhash")))
-import rustray._loops.worker.mapped_cell, rustray._runtime.worker.coroutines
+import rustray._loops.worker.mapped_cell, rustray._worker.coroutines
 from rustray._engines.worker import run_task
 
 class Engine:

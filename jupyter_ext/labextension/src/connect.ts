@@ -46,7 +46,7 @@ export async function connect(panel: NotebookPanel, cluster: string): Promise<vo
 // Returns a message that names the kernel's cluster, or "" if there is none. Waits until the kernel is idle.
 async function currentConnection(kernel: Kernel.IKernelConnection, cluster: string): Promise<string> {
   const busy = kernel.status === 'busy' ? Notification.info(KERNEL_BUSY, { autoClose: false }) : null;
-  const module = "__import__('rustray._ui.notebook.extension', fromlist=['*'])";
+  const module = "__import__('rustray._magics.extension', fromlist=['*'])";
   const connection = `${module}.prepare_connection(get_ipython(), ${JSON.stringify(cluster)})`;
   try {
     const { content } = await kernel.requestExecute({

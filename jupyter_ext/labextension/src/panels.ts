@@ -1,4 +1,4 @@
-// Names and titles of the dashboard's tabs, as in `TABS` of `rustray/_ui/dashboard/feed.py`.
+// Names and titles of the dashboard's tabs, as in `TABS` of `rustray/_dashboard/feed.py`.
 
 export const TABS: readonly (readonly [string, string])[] = [
   ['overview', 'Overview'],

@@ -327,7 +327,7 @@ def _task_error(task: _FailedTask, packed_cause: bytes) -> TaskError:
 
 
 def _pack_cause(error: BaseException) -> bytes:
-    from rustray._pickling.serialization.hooks import reducers
+    from rustray._pickling.hooks import reducers
 
     try:
         data = _dumps(error)
@@ -350,7 +350,7 @@ def _pack_cause(error: BaseException) -> bytes:
 
 
 def _dumps(value: object) -> bytes:
-    from rustray._pickling.serialization.pickler import ErrorPickler, dumps
+    from rustray._pickling.pickler import ErrorPickler, dumps
 
     return dumps(value, pickler=ErrorPickler)
 

@@ -9,7 +9,7 @@ from importlib.util import decode_source
 from pathlib import Path
 
 imported: dict[str, bytes] = {}
-"""The source by the name of its file. `serialization.modules` records it."""
+"""The source by the name of its file. `_pickling.modules` records it."""
 
 
 def _has_changed(file: str) -> bool:

@@ -49,7 +49,7 @@ class Section(NamedTuple):
 
 
 class Kept(NamedTuple):
-    """The worker that has kept the frames of a failure, and their key: see `worker.failures`."""
+    """The worker that has kept the frames of a failure, and their key: see `_worker.failures`."""
 
     worker: int
     key: bytes

@@ -1,7 +1,7 @@
 """The metrics of all functions, as workers and owners report them.
 
-Workers report the runs of tasks (`Ran`, see `worker.metrics`). Owners report waiting, running, failed and cancelled
-tasks (`OwnerMetrics`, see `client.metrics`). A retried task has several runs. It fails when its owner gives up.
+Workers report the runs of tasks (`Ran`, see `_worker.metrics`). Owners report waiting, running, failed and cancelled
+tasks (`OwnerMetrics`, see `_client.metrics`). A retried task has several runs. It fails when its owner gives up.
 
 A map counts as one task for each element, and its batches do not count. Its owner reports all these counts
 (`maps.job`). Workers only measure the run times.

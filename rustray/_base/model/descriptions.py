@@ -51,7 +51,7 @@ class Estimate(TypedDict, total=False):
 
 
 class Description(_WithKey, total=False):
-    """Each description has a "state". `client.describe` lists the states of tasks, and their fields."""
+    """Each description has a "state". `_client.describe` lists the states of tasks, and their fields."""
 
     # From the owner of the task. "class" is the key of its scheduling class.
     state: str

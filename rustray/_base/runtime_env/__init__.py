@@ -4,7 +4,7 @@
 other processes. `merge` combines the environments of a job and a task. `apply` sets the environment in a worker.
 
 The files of a job are copied by `init`, and again after a module was reloaded. The folder of a copy is named after its
-content, so tasks with the same content can share workers. `rustray._runtime.project` takes the files to other machines.
+content, so tasks with the same content can share workers. `rustray._file_sync` takes the files to other machines.
 
 Start with `prepare` in this file.
 """

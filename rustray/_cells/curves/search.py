@@ -11,7 +11,7 @@ from types import FrameType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
 from rustray._base.errors.task_error import is_rustray_file, is_standard_file
-from rustray._runtime.worker.stacks import is_own, locals_of
+from rustray._worker.stacks import is_own, locals_of
 
 MAX_VISITS = 1000
 MAX_CHILDREN = 100

@@ -14,11 +14,11 @@ from rustray._base.model.previews import MAX_CURVES
 from rustray._base.wire.messages.tasks import Curves
 from rustray._cells.curves.points import Points, columns_of, extended, is_counter, numbers_in
 from rustray._cells.curves.search import find_lists
+from rustray._client.session import current
 from rustray._maps.preview.cells import shortened
-from rustray._runtime.client.session import current
-from rustray._runtime.worker.channel import running
-from rustray._runtime.worker.stacks import stack_of
-from rustray._runtime.worker.time_limits import frame_of
+from rustray._worker.channel import running
+from rustray._worker.stacks import stack_of
+from rustray._worker.time_limits import frame_of
 
 FIRST_S = 1.0
 """A shorter cell pays nothing."""

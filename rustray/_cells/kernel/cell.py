@@ -9,14 +9,14 @@ from typing import Any, NamedTuple, NoReturn
 from rustray._cells.cell_input import SET_ORDERS, CellInput
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.worker_cell import cell_tree, compiled
+from rustray._client.scheduling_classes import key_of
+from rustray._fingerprints import Uncacheable
+from rustray._fingerprints.values.comparison import COLLECTED, IF_ANY
+from rustray._fingerprints.values.fingerprints import Subject
 from rustray._integrations.settings.cell_settings import read_settings
 from rustray._maps.driver.options import MapOptions
 from rustray._maps.driver.spec import Work
 from rustray._maps.worker.shared import Build
-from rustray._runtime.client.scheduling_classes import key_of
-from rustray._runtime.fingerprints import Uncacheable
-from rustray._runtime.fingerprints.values.comparison import COLLECTED, IF_ANY
-from rustray._runtime.fingerprints.values.fingerprints import Subject
 
 FIRST_LINE_CHARS = 40
 

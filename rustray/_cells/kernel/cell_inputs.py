@@ -18,10 +18,10 @@ from rustray._cells.variables.edits import figures_in
 from rustray._cells.variables.sharing import to_check
 from rustray._cells.workspaces.workspace import Prepared
 from rustray._integrations.autoreload import autoreloaded
-from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.global_names import names_in_query, names_in_text
-from rustray._pickling.serialization.pickler import can_be_pickled
-from rustray._pickling.serialization.snapshot import Overlay
+from rustray._pickling import modules
+from rustray._pickling.global_names import names_in_query, names_in_text
+from rustray._pickling.pickler import can_be_pickled
+from rustray._pickling.snapshot import Overlay
 from rustray._values.parts import NEAR_PARTS, parts_of
 
 if TYPE_CHECKING:

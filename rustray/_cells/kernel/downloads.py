@@ -11,8 +11,8 @@ from rustray._base.wire.messages.queries import CountPulledBytes
 from rustray._cells.kernel.slow_steps import Content, SlowStep, transfer_bar
 from rustray._cells.variables.buffers import Sources, objects_of
 from rustray._cells.variables.records import Extent
-from rustray._runtime.client.objects import ObjectRef, entries_of, fetch
-from rustray._runtime.client.session import current
+from rustray._client.objects import ObjectRef, entries_of, fetch
+from rustray._client.session import current
 
 ADVICE = (
     "A cell with %%remote uses it on the cluster, without this download. For a map over its groups or rows, compute "

@@ -12,8 +12,8 @@ from typing import Any
 from rustray._base.model.atoms import ATOMS
 from rustray._base.text import quoted
 from rustray._cells.kernel.named_cells import CELLS
-from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.changes import is_large_container
+from rustray._pickling import modules
+from rustray._pickling.changes import is_large_container
 from rustray._values.digests import is_only_attributes
 from rustray._values.inventory import objects_in, without_values
 from rustray._values.overlaps import Parts, is_array, parts_in

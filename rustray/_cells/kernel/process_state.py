@@ -13,10 +13,10 @@ from rustray._cells.code.cell_source import CellCode
 from rustray._cells.code.library_settings import notebook_settings
 from rustray._cells.code.once import note_once
 from rustray._cells.variables.sharing import with_globals
+from rustray._client.session import current
 from rustray._integrations import joblib, package_of, pyro
 from rustray._integrations.mlflow import active_run_name
-from rustray._pickling.serialization.global_names import code_names, imported_modules
-from rustray._runtime.client.session import current
+from rustray._pickling.global_names import code_names, imported_modules
 
 
 def note_settings(shell: Any, code: CellCode, *, is_workspace: bool = False) -> None:

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from html import escape
 
 from rustray._base.text import byte_size
+from rustray._console import cells
+from rustray._console.bars import colour_bar, draw_bar, laid_out
 from rustray._integrations.ipykernel import is_batch_run, kernel_shell
-from rustray._runtime.console import cells
-from rustray._runtime.console.bars import colour_bar, draw_bar, laid_out
 
 CARD_S = 2.0
 """A cell without output for this many seconds gets a card. A card would disturb the output of other cells."""

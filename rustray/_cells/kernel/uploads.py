@@ -9,8 +9,8 @@ from html import escape
 from rustray._base.errors import RustRayError
 from rustray._base.wire.messages.queries import CountSentBytes
 from rustray._cells.kernel.slow_steps import CARD_S, Content, SlowStep, transfer_bar
+from rustray._client.session import Session
 from rustray._maps.driver.card import MapCard
-from rustray._runtime.client.session import Session
 
 ADVICE = "The next cells can use large arrays without sending them again."
 

@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 
 from rustray._base.model.runs import Failure, Run, RunDetails, RunState
 from rustray._cells.nests.parts import NestRecord, Part
+from rustray._client.session import Session
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import MapRequest, Status
 from rustray._maps.saved.owner import RunWriter
 from rustray._maps.tracker import RunTracker
-from rustray._runtime.client.session import Session
 from rustray._storage.durable.runs import RECEIVED, series_of_part
 
 TICK_S = 1.0

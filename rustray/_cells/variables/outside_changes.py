@@ -8,21 +8,21 @@ from itertools import chain
 from typing import Any
 
 from rustray._integrations.cloudpickle import by_identity, identity_of
-from rustray._pickling.serialization.hooks import OnArrival
-from rustray._pickling.serialization.local import origins
-from rustray._pickling.serialization.local.baseline import changed_states
-from rustray._pickling.serialization.local.contents import is_plain_data
-from rustray._pickling.serialization.local.edits import AttributeEdit, DeleteAttribute
-from rustray._pickling.serialization.local.nodes import Kind
-from rustray._pickling.serialization.local.own_changes import (
+from rustray._pickling.hooks import OnArrival
+from rustray._pickling.local_modules import origins
+from rustray._pickling.local_modules.baseline import changed_states
+from rustray._pickling.local_modules.contents import is_plain_data
+from rustray._pickling.local_modules.edits import AttributeEdit, DeleteAttribute
+from rustray._pickling.local_modules.nodes import Kind
+from rustray._pickling.local_modules.own_changes import (
     CACHE_NAME,
     changes_since,
     counts_its_keys,
     is_loaded_lazily,
     whole_scope,
 )
-from rustray._pickling.serialization.local.scopes import Path
-from rustray._pickling.serialization.pickler import can_be_pickled
+from rustray._pickling.local_modules.scopes import Path
+from rustray._pickling.pickler import can_be_pickled
 from rustray._values.changes import CannotPutBack, Change, ClassChange, ContentsChange, WatchedInput
 from rustray._values.inventory import Inventory, contents_of, objects_in
 from rustray._values.shared_data import (

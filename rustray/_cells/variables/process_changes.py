@@ -11,7 +11,7 @@ from typing import Any
 
 from rustray._cells.variables.records import ProcessChange
 from rustray._integrations import class_name
-from rustray._pickling.serialization.local.importer import working_directory
+from rustray._pickling.local_modules.importer import working_directory
 
 SETS_VARIABLES = frozenset({"environ", "load_dotenv", "%env", "%set_env"})
 

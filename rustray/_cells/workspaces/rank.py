@@ -17,6 +17,7 @@ from collections.abc import Callable
 from types import FunctionType
 from typing import Any, NamedTuple
 
+import rustray._pickling as serialization
 from rustray import kv
 from rustray._base.system.gpus import CUDA_VARIABLE, device_variable
 from rustray._cells.curves.watch import watching_curves
@@ -24,12 +25,11 @@ from rustray._integrations.settings.cell_settings import keeping_changes
 from rustray._integrations.settings.task_settings import task_settings
 from rustray._integrations.torch_store import listen_on_loopback
 from rustray._maps.kinds import CellCall
-from rustray._pickling import serialization
-from rustray._pickling.serialization import Packed, modules
-from rustray._pickling.serialization.copies import keep_changes, workspace_globals
-from rustray._pickling.serialization.global_names import global_names
-from rustray._runtime.worker.channel import running
-from rustray._runtime.worker.executor import call_without_exit
+from rustray._pickling import Packed, modules
+from rustray._pickling.copies import keep_changes, workspace_globals
+from rustray._pickling.global_names import global_names
+from rustray._worker.channel import running
+from rustray._worker.executor import call_without_exit
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
 from rustray.util import get_node_ip_address
 

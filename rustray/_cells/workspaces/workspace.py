@@ -18,6 +18,8 @@ from itertools import chain
 from typing import Any, Literal, NamedTuple, Self
 
 from rustray import kv
+from rustray._api import core
+from rustray._api.actors import ActorHandle
 from rustray._base.advice import advise
 from rustray._base.errors import (
     ActorDiedError,
@@ -43,6 +45,13 @@ from rustray._cells.workspaces.rank import (
     WorkspaceRank,
     recorded_names,
 )
+from rustray._client.cancellation import Stopped
+from rustray._client.capacity import nodes_with_cpus
+from rustray._client.notebook_identity import adoption_hint
+from rustray._client.objects import ObjectRef
+from rustray._client.session import Session, auto_init, current
+from rustray._console.output import output_of
+from rustray._fingerprints.values.fingerprints import Subject
 from rustray._integrations.cython import magic_folders
 from rustray._integrations.settings.cell_settings import read_settings
 from rustray._maps.driver.card import MapCard
@@ -53,15 +62,6 @@ from rustray._maps.driver.spec import OwnerSite, RunSpec, Work
 from rustray._maps.kinds import PLAIN_CELL, CellResults
 from rustray._maps.records import Layout, MapRequest, Ranks
 from rustray._maps.state import MapState
-from rustray._runtime.api import core
-from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.client.cancellation import Stopped
-from rustray._runtime.client.capacity import nodes_with_cpus
-from rustray._runtime.client.notebook_identity import adoption_hint
-from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.session import Session, auto_init, current
-from rustray._runtime.console.output import output_of
-from rustray._runtime.fingerprints.values.fingerprints import Subject
 from rustray.util.placement_group import (
     PlacementGroup,
     get_placement_group,

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
+from rustray._api.status import ClusterStatus, query_status
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
 from rustray._base.model.ids import node_of
 from rustray._base.model.launches import LABEL
@@ -22,7 +23,6 @@ from rustray._cluster.deploy.local_health import local_health, restartable
 from rustray._cluster.deploy.processes import HeadSettings, NodeSettings, StartedProcess
 from rustray._cluster.deploy.registry import Process
 from rustray._cluster.deploy.repair import dead_processes, restart_head, settings_of
-from rustray._runtime.api.status import ClusterStatus, query_status
 
 LAUNCHES_TIMEOUT_S = 2.0
 

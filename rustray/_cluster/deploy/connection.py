@@ -9,9 +9,9 @@ from typing import TypeVar
 from rustray._base.wire.builds import VERSIONS
 from rustray._base.wire.messages.client_node import Hello
 from rustray._base.wire.messages.queries import Query
+from rustray._client.node_backend import NodeBackend
+from rustray._client.session import Session
 from rustray._cluster.deploy import discovery, processes
-from rustray._runtime.client.node_backend import NodeBackend
-from rustray._runtime.client.session import Session
 
 T = TypeVar("T")
 CONNECT_TIMEOUT_S = 10.0

@@ -40,11 +40,8 @@ from rustray._base.system.files import write_private
 from rustray._base.system.processes import set_process_title
 from rustray._base.text import counted
 from rustray._base.wire.messages.queries import GetWorkload, ListNodes, ReportLaunches
-from rustray._base.wire.security import (
-    read_certificates,
-    resolves_to_loopback,
-    split_address,
-)
+from rustray._base.wire.security import read_certificates, resolves_to_loopback, split_address
+from rustray._client.process_context import working_directory
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.autoscaler import MAX_FAILURES, Autoscaler, Share, share
 from rustray._cluster.deploy.connection import Contact, reach
@@ -52,7 +49,6 @@ from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTar
 from rustray._cluster.deploy.registry import Process
 from rustray._cluster.deploy.slurm import Slurm, cancel_left_jobs
 from rustray._integrations.vscode import start_lasting_process
-from rustray._runtime.client.process_context import working_directory
 
 T = TypeVar("T")
 _Joined = Callable[[Launcher], Mapping[str, NodeRow]]

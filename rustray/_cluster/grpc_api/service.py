@@ -26,6 +26,7 @@ from typing import Any, TypeAlias, TypeVar
 import grpc
 import grpc.aio
 
+from rustray._api.actors import ActorHandle
 from rustray._base import errors
 from rustray._base.errors import OptionError
 from rustray._base.errors.error_packing import ErrorSummary, read_summary
@@ -34,6 +35,7 @@ from rustray._base.wire.boundary import ErrorBoundary
 from rustray._base.wire.channels import Channel, ChannelServer
 from rustray._base.wire.messages import Message, queries
 from rustray._base.wire.security import Security
+from rustray._client.objects import ObjectRef, dismiss_error, error_of, is_ready, stop_waiting, when_ready
 from rustray._cluster.grpc_api.session import (
     Arguments,
     ClientSession,
@@ -45,17 +47,8 @@ from rustray._cluster.grpc_api.session import (
     checked_lease,
     public_methods,
 )
-from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.client.objects import (
-    ObjectRef,
-    dismiss_error,
-    error_of,
-    is_ready,
-    stop_waiting,
-    when_ready,
-)
-from rustray._runtime.worker import plain_call
-from rustray._runtime.worker.plain_call import DeferredCall
+from rustray._worker import plain_call
+from rustray._worker.plain_call import DeferredCall
 
 log = logging.getLogger(__name__)
 

@@ -3,7 +3,7 @@
 Each client session is a job, and uses the node's Unix socket like any driver. So the job gets a fair share of the
 cluster, and the node cleans up after the job.
 
-- This process loads no pickles from clients or workers. Workers load them: see `worker.plain_call`.
+- This process loads no pickles from clients or workers. Workers load them: see `_worker.plain_call`.
 - The methods of `DriverSession` may block until the node answers. The node runs in the event loop of this process, so
   these methods are called in other threads.
 """
@@ -19,6 +19,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+import rustray._pickling as serialization
+from rustray._api.actors import ActorHandle, ActorMethod, ClassFacts, create_actor
+from rustray._api.functions import driver_environment
 from rustray._base import runtime_env as runtime_envs
 from rustray._base.errors import ObjectLostError, OptionError
 from rustray._base.errors.error_packing import read_summary
@@ -28,17 +31,14 @@ from rustray._base.wire.codec import from_plain
 from rustray._base.wire.messages.client_node import Hello
 from rustray._base.wire.messages.queries import FindActor, Query
 from rustray._base.wire.messages.specs import JobSpec
-from rustray._pickling import serialization
-from rustray._runtime.api.actors import ActorHandle, ActorMethod, ClassFacts, create_actor
-from rustray._runtime.api.functions import driver_environment
-from rustray._runtime.client.actor_target import Method
-from rustray._runtime.client.node_backend import NodeBackend
-from rustray._runtime.client.objects import ObjectRef, error_of, task_of
-from rustray._runtime.client.records import Target
-from rustray._runtime.client.scheduling_classes import scheduling_class
-from rustray._runtime.client.session import Session
-from rustray._runtime.client.tasks import TaskTemplate
-from rustray._runtime.worker import plain_call
+from rustray._client.actor_target import Method
+from rustray._client.node_backend import NodeBackend
+from rustray._client.objects import ObjectRef, error_of, task_of
+from rustray._client.records import Target
+from rustray._client.scheduling_classes import scheduling_class
+from rustray._client.session import Session
+from rustray._client.tasks import TaskTemplate
+from rustray._worker import plain_call
 
 T = TypeVar("T")
 CONNECT_TIMEOUT_S = 10.0

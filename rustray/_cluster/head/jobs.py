@@ -240,7 +240,7 @@ class Estimate:
 
 
 class FunctionEstimates(HeadPart):
-    """The measurements of all functions. A function is identified by a hash of its code (`api.functions`)."""
+    """The measurements of all functions. A function is identified by a hash of its code (`_api.functions`)."""
 
     def __init__(self, shared: Shared, classes: TaskClasses) -> None:
         super().__init__(shared)

@@ -20,13 +20,7 @@ from rustray._base.wire.messages import Invalid, Message
 from rustray._base.wire.messages.directions import NodeToHead
 from rustray._base.wire.messages.node_head import Join, JoinRefused, StopNode
 from rustray._base.wire.probes import accepts_connections
-from rustray._base.wire.security import (
-    Security,
-    is_own_host,
-    join_address,
-    reachable_address,
-    split_address,
-)
+from rustray._base.wire.security import Security, is_own_host, join_address, reachable_address, split_address
 from rustray._cluster.consensus.replica import grpc_address, raft_address
 from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.daemon import Daemon, read_settings

@@ -3,7 +3,7 @@
 On the program's machine, workers start like the program. Its variables may contain secrets, so they never enter the
 network: the program's node writes them to a private file, and other nodes of this machine read the file.
 
-On another machine, workers start like their node. `project.worker` later adds the program's folders.
+On another machine, workers start like their node. `_file_sync.worker` later adds the program's folders.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Looks into the workers of a node: their stacks for `explain`, and their load for the dashboard.
 
-A worker reports its stacks itself (`worker.inspection`). If it does not answer, compiled code holds the lock of the
+A worker reports its stacks itself (`_worker.inspection`). If it does not answer, compiled code holds the lock of the
 interpreter. Only then the node sends the signal of `wire.clock_file`, because the handler reads the frames without
 that lock. The signal goes to the worker's background thread, so it interrupts no system call of the task.
 

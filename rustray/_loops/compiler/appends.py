@@ -12,6 +12,7 @@ from collections.abc import Collection
 
 from rustray._cells.code.assigned_names import top_level
 from rustray._cells.code.uses import find_uses
+from rustray._fingerprints.files.element_files import is_among, is_of_user, short_path
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.codegen import PATH_NAME
 from rustray._loops.compiler.scope import BodyScope
@@ -25,7 +26,6 @@ from rustray._loops.compiler.syntax import (
     replaced,
     store,
 )
-from rustray._runtime.fingerprints.files.element_files import is_among, is_of_user, short_path
 
 
 def _is_append_mode(node: ast.expr) -> bool:

@@ -14,7 +14,7 @@ from rustray._integrations import class_name, package_of
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.scope import BodyScope, member
 from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of, variables_in
-from rustray._pickling.serialization.global_names import attribute_chains
+from rustray._pickling.global_names import attribute_chains
 
 
 def is_figure_part(value: Any) -> bool:

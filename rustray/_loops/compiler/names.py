@@ -23,7 +23,7 @@ from rustray._loops.compiler.quick import count_inputs
 from rustray._loops.compiler.scope import BodyScope, Variables
 from rustray._loops.compiler.sites import Site, choose_sites, functions_called_by, options_in
 from rustray._loops.compiler.syntax import calls_in, names_in, replaced, root_of, whole_lines
-from rustray._pickling.serialization.modules import is_local
+from rustray._pickling.modules import is_local
 
 
 class BetterName(NamedTuple):

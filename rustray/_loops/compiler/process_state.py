@@ -11,8 +11,8 @@ from rustray._cells.code.definitions import definitions_of
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.syntax import called_name, calls_in
 from rustray._maps.loops.rules import Rule
-from rustray._pickling.serialization.global_names import code_names
-from rustray._pickling.serialization.setup_values import reduce_setup_value
+from rustray._pickling.global_names import code_names
+from rustray._pickling.setup_values import reduce_setup_value
 
 
 def refuse_readers(outside: Mapping[str, object], private: Iterable[str], called: Collection[str]) -> None:

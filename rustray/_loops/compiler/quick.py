@@ -22,7 +22,7 @@ from rustray._loops.compiler.effects import Effects, Weight
 from rustray._loops.compiler.locate import Candidate, has_await
 from rustray._loops.compiler.scope import BodyScope, Variables
 from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of, write_of, writes_in
-from rustray._pickling.serialization.global_names import with_inner
+from rustray._pickling.global_names import with_inner
 from rustray._values.overlaps import is_array
 
 _CALLS = "CALL", "CALL_KW", "CALL_FUNCTION_EX"

@@ -29,7 +29,7 @@ from rustray._loops.compiler.reach import Reach
 from rustray._loops.compiler.scope import BodyScope
 from rustray._loops.compiler.syntax import key_parts, load, replaced, writes_in
 from rustray._loops.worker.snapshots import contents_of
-from rustray._pickling.serialization.random_generators import is_global
+from rustray._pickling.random_generators import is_global
 from rustray._values.inventory import has_identity, objects_in, without_values
 from rustray._values.overlaps import Parts, parts_in
 from rustray._values.parts import MAX_PARTS

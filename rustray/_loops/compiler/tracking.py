@@ -13,8 +13,8 @@ from rustray._integrations.mlflow import active_run_name
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.scope import BodyScope, member
 from rustray._loops.compiler.syntax import called_name, chain_of, root_of
-from rustray._pickling.serialization.global_names import attribute_chains, code_names
-from rustray._pickling.serialization.modules import is_local
+from rustray._pickling.global_names import attribute_chains, code_names
+from rustray._pickling.modules import is_local
 
 
 class _Use(NamedTuple):

@@ -32,6 +32,8 @@ from rustray._base.text.hidden_names import local_name, with_user_names
 from rustray._cells.code.uses import find_uses
 from rustray._cells.kernel.reads import ReadSearch, assigned_globals
 from rustray._cells.options import RemoteOptions
+from rustray._fingerprints.values.comparison import NOT_HASHED
+from rustray._fingerprints.values.fingerprints import input_hash
 from rustray._loops.compiler.drawing import is_figure_part
 from rustray._loops.compiler.functions import called_functions, outer_variables, parameters_of
 from rustray._loops.compiler.names import BetterName
@@ -42,8 +44,6 @@ from rustray._loops.kernel.surroundings import with_hooks
 from rustray._loops.kernel.writes.unaliased import is_progress_bar
 from rustray._maps.failures import label
 from rustray._maps.random_numbers import Repeat, RepeatedElement
-from rustray._runtime.fingerprints.values.comparison import NOT_HASHED
-from rustray._runtime.fingerprints.values.fingerprints import input_hash
 from rustray._values.overlaps import parts_in
 
 MAX_COLUMN_BYTES = 500

@@ -9,6 +9,7 @@ from typing import Any
 
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.wire.messages.queries import GetResources
+from rustray._client.session import Session
 from rustray._loops.compiler.names import BetterName
 from rustray._loops.kernel.held_runs import HeldRuns
 from rustray._loops.kernel.inputs.feeder import LoopFeeder
@@ -19,7 +20,6 @@ from rustray._maps.driver.run import MapRun
 from rustray._maps.driver.spec import OwnerSite, RunSpec
 from rustray._maps.loops.kind import LARGE_LOOP_BYTES
 from rustray._maps.records import Advice, Origin, Status
-from rustray._runtime.client.session import Session
 
 
 def count_cpus(session: Session) -> float:

@@ -24,6 +24,8 @@ from rustray._cells.kernel.uploads import showing_upload
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.options import RemoteOptions
 from rustray._cells.worker_cell import compiled
+from rustray._client.session import Session, current
+from rustray._fingerprints.values.parts import Unread
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.cell_driver import CellDriver
@@ -52,8 +54,6 @@ from rustray._maps.records import Advice, Layout, Status
 from rustray._maps.results import MapResults
 from rustray._maps.state import MapState
 from rustray._maps.worker.shared import Build
-from rustray._runtime.client.session import Session, current
-from rustray._runtime.fingerprints.values.parts import Unread
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

@@ -8,7 +8,7 @@ from functools import cached_property
 from types import CodeType
 
 from rustray._loops.worker.mapped_cell import MappedCell
-from rustray._pickling.serialization.shared_globals import SharedGlobals
+from rustray._pickling.shared_globals import SharedGlobals
 
 
 class _ElementVariables(dict[str, object]):

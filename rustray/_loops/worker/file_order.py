@@ -13,8 +13,8 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from rustray._base.system.files import file_version, open_files
-from rustray._runtime.fingerprints.files.events import current_observation
-from rustray._runtime.fingerprints.files.stamps import WRITES, Use
+from rustray._fingerprints.files.events import current_observation
+from rustray._fingerprints.files.stamps import WRITES, Use
 
 LaterUses = dict[tuple[str, str], int]
 """For the value of a `Use` and a path, the number of ordered lines before the last such use."""

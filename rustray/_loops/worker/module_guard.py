@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection
 
-from rustray._pickling.serialization import copies
-from rustray._pickling.serialization.local import origins
-from rustray._pickling.serialization.local.baseline import changed_states
-from rustray._pickling.serialization.local.nodes import Kind
-from rustray._pickling.serialization.local.own_changes import changes_since, counts
+from rustray._pickling import copies
+from rustray._pickling.local_modules import origins
+from rustray._pickling.local_modules.baseline import changed_states
+from rustray._pickling.local_modules.nodes import Kind
+from rustray._pickling.local_modules.own_changes import changes_since, counts
 from rustray._values.shared_data import SharedData, data_in_modules
 from rustray._values.watch import WatchedObject
 

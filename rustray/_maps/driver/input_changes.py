@@ -21,8 +21,8 @@ from enum import Enum
 from types import FunctionType, MethodType
 
 from rustray._base.errors import sources
-from rustray._pickling.serialization.local.writers import CHANGING_METHODS
-from rustray._pickling.serialization.modules import is_installed
+from rustray._pickling.local_modules.writers import CHANGING_METHODS
+from rustray._pickling.modules import is_installed
 
 _CHANGING_METHODS = CHANGING_METHODS | {
     *("difference_update", "extendleft", "intersection_update", "put", "resize", "rotate", "subtract"),

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import TypeVar
 
 from rustray._base.model.options import TaskOptions
+from rustray._client.session import Session
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._maps.driver.card import MapCard
 from rustray._maps.driver.inputs import Inputs
@@ -15,7 +16,6 @@ from rustray._maps.driver.run import MapRun
 from rustray._maps.driver.spec import IN_DRIVER, RunSpec, Work
 from rustray._maps.random_numbers import Repeat, RepeatedElement
 from rustray._maps.records import Layout
-from rustray._runtime.client.session import Session
 
 R = TypeVar("R", bound=MapRun)
 

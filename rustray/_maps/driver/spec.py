@@ -9,6 +9,12 @@ from typing import NamedTuple, Protocol
 
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages.tasks import Notice, Printed
+from rustray._client.cancellation import Stopped
+from rustray._client.records import Task
+from rustray._client.repeated_parts import Keep
+from rustray._client.session import Session
+from rustray._console.output import output_of
+from rustray._fingerprints.values.fingerprints import Subject
 from rustray._maps.driver.inputs import Inputs
 from rustray._maps.driver.options import MapOptions
 from rustray._maps.job.shell import MapJob
@@ -18,12 +24,6 @@ from rustray._maps.saved.records import CachedCell, NewHashes, PlannedWrites, Sa
 from rustray._maps.state import MapState
 from rustray._maps.tracker import Conclusion
 from rustray._maps.worker.shared import Build
-from rustray._runtime.client.cancellation import Stopped
-from rustray._runtime.client.records import Task
-from rustray._runtime.client.repeated_parts import Keep
-from rustray._runtime.client.session import Session
-from rustray._runtime.console.output import output_of
-from rustray._runtime.fingerprints.values.fingerprints import Subject
 from rustray._storage.durable.access import StoreAccess, in_local_store
 
 

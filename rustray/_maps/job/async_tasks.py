@@ -13,20 +13,20 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
+from rustray._api.actors import ActorClass, ActorHandle, create_actor
 from rustray._base.errors import ActorError, WorkerCrashedError
 from rustray._base.errors.error_packing import pack_system_error, unpack_error
 from rustray._base.model.ids import MAP_HOST_CALL, MAP_HOST_NAMESPACE, number_of
 from rustray._base.model.options import ActorOptions
+from rustray._client.cancellation import Stopped
+from rustray._client.objects import error_of, when_ready
+from rustray._client.records import Task
+from rustray._client.tasks import TaskTemplate
 from rustray._maps.job import events
 from rustray._maps.job.tasks import Activity, BatchTasks
 from rustray._maps.plan import Batch
 from rustray._maps.records import Chunk
-from rustray._pickling.serialization import serialize_code
-from rustray._runtime.api.actors import ActorClass, ActorHandle, create_actor
-from rustray._runtime.client.cancellation import Stopped
-from rustray._runtime.client.objects import error_of, when_ready
-from rustray._runtime.client.records import Task
-from rustray._runtime.client.tasks import TaskTemplate
+from rustray._pickling import serialize_code
 
 IDLE_S = 5.0
 """A host without calls frees its resources after this time, for example during a long backoff."""

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 
 from rustray._base.model.launches import OUT_OF_MEMORY, SILENT_S, TIME_LIMIT, Launch
 from rustray._base.wire.messages.queries import ListLaunches
+from rustray._client.records import LostWorker
 from rustray._maps.records import LostJobNote
-from rustray._runtime.client.records import LostWorker
 
 ASK_EVERY_S = 2.0
 MAX_NAMED = 5

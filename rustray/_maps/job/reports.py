@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from rustray._api.progress import Count, PaceClock, seconds_left
 from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.metrics.histogram import Histogram
 from rustray._base.model.pauses import growing_pause
@@ -17,7 +18,6 @@ from rustray._base.model.rows import MapRow
 from rustray._maps.loops.freed_values import FreedPiece, freed, next_portion, without_values
 from rustray._maps.records import Chunk, Layout, Outcome, Piece, Report, Status
 from rustray._maps.saved.owner import ValueOnDisk
-from rustray._runtime.api.progress import Count, PaceClock, seconds_left
 
 REPORT_EVERY_S = 0.2
 """The time between two reports. Each report looks at all batches, and costs the driver a call."""

@@ -22,11 +22,11 @@ from collections import defaultdict
 from collections.abc import Collection
 from typing import NamedTuple
 
+from rustray._fingerprints.files.element_files import FileWrites, Write, is_among
+from rustray._fingerprints.files.stamps import MISSING, UNKNOWN, Stamps, Use
 from rustray._integrations.sqlite import Action, Table
 from rustray._maps.loops.rules import Rule
 from rustray._maps.records import Outcome, Piece, Refusal
-from rustray._runtime.fingerprints.files.element_files import FileWrites, Write, is_among
-from rustray._runtime.fingerprints.files.stamps import MISSING, UNKNOWN, Stamps, Use
 
 MAX_FILES = 200_000
 """The most paths to remember. Beyond it, the record starts again, so that its memory stays bounded."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from rustray._base.wire.messages.tasks import IterationsEnded, IterationsRestarted, Notice, Printed, Stall
+from rustray._client.records import Sink, Task
 from rustray._maps.plan import Batch
 from rustray._maps.records import Chunk
-from rustray._runtime.client.records import Sink, Task
 
 
 class IterationNotices:

@@ -7,6 +7,12 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import NamedTuple, Protocol
 
+from rustray._client.notebook_identity import notebook_id
+from rustray._client.process_context import Changes
+from rustray._client.program_identity import PROCESS_ID, this_program
+from rustray._client.scheduling_classes import ClassEnvironment
+from rustray._client.session import Session
+from rustray._fingerprints.values.fingerprints import Subject
 from rustray._integrations import duckdb
 from rustray._maps.driver.inputs import MAX_CHUNK, InputChunk
 from rustray._maps.driver.spec import OwnerSite, RunSpec, Work
@@ -19,12 +25,6 @@ from rustray._maps.saved.lookup.map_values import SavedMapValues
 from rustray._maps.saved.records import Destination, Saved
 from rustray._maps.saved.writing.file_access import file_access, works_in_copy
 from rustray._maps.state import MapState
-from rustray._runtime.client.notebook_identity import notebook_id
-from rustray._runtime.client.process_context import Changes
-from rustray._runtime.client.program_identity import PROCESS_ID, this_program
-from rustray._runtime.client.scheduling_classes import ClassEnvironment
-from rustray._runtime.client.session import Session
-from rustray._runtime.fingerprints.values.fingerprints import Subject
 from rustray._storage.durable.runs import RunStore, series_of, series_of_part
 
 

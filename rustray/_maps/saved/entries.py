@@ -10,9 +10,9 @@ from typing import Any
 
 from msgspec import Struct
 
+from rustray._fingerprints.files.stamps import Folder, Use
+from rustray._fingerprints.files.verdicts import Evidence, Manifest
 from rustray._maps.saved import manifests
-from rustray._runtime.fingerprints.files.stamps import Folder, Use
-from rustray._runtime.fingerprints.files.verdicts import Evidence, Manifest
 from rustray._storage.durable import store_folder
 from rustray._storage.durable.results import Limit, ResultTable, size_limit
 

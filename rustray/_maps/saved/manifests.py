@@ -13,19 +13,11 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from rustray._base.errors import RustRayError
-from rustray._runtime.client.process_context import working_directory
-from rustray._runtime.fingerprints.files.appended import lost_rows
-from rustray._runtime.fingerprints.files.run_files import Look, RunFiles, present_state
-from rustray._runtime.fingerprints.files.stamps import MISSING, Folder, Paths, Stamps, Use
-from rustray._runtime.fingerprints.files.verdicts import (
-    SAME,
-    Evidence,
-    Judge,
-    Manifest,
-    Present,
-    State,
-    Verdict,
-)
+from rustray._client.process_context import working_directory
+from rustray._fingerprints.files.appended import lost_rows
+from rustray._fingerprints.files.run_files import Look, RunFiles, present_state
+from rustray._fingerprints.files.stamps import MISSING, Folder, Paths, Stamps, Use
+from rustray._fingerprints.files.verdicts import SAME, Evidence, Judge, Manifest, Present, State, Verdict
 from rustray._storage.durable.results import CacheEntry, ResultTable
 
 NAME = "(lists of files)"

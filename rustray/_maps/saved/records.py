@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import astuple
 
+from rustray._fingerprints.files.stamps import Stamps
+from rustray._fingerprints.files.verdicts import Evidence
+from rustray._fingerprints.values.fingerprints import Key
+from rustray._fingerprints.values.texts import Strings
 from rustray._maps.saved.entries import MapCache
 from rustray._maps.saved.manifests import Continued
-from rustray._runtime.fingerprints.files.stamps import Stamps
-from rustray._runtime.fingerprints.files.verdicts import Evidence
-from rustray._runtime.fingerprints.values.fingerprints import Key
-from rustray._runtime.fingerprints.values.texts import Strings
 from rustray._storage.durable.runs import RunStore, Signature
 
 

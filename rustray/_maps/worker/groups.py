@@ -11,8 +11,8 @@ from typing import Any
 
 from rustray._base.model.option_checks import type_text
 from rustray._base.text import counted
+from rustray._client.objects import ObjectRef
 from rustray._integrations import class_name
-from rustray._runtime.client.objects import ObjectRef
 from rustray._values.encoding import decode
 
 HAS_DRAWN = "the random numbers of a call with batch_size depend on how the inputs were grouped"

@@ -6,7 +6,7 @@ import sys
 import weakref
 from typing import Any
 
-from rustray._pickling.serialization.hooks import is_bare_array
+from rustray._pickling.hooks import is_bare_array
 
 
 def _references(view: memoryview) -> int:

@@ -19,7 +19,7 @@ from rustray._base.system.processes import (
     process_counters,
     reset_own_peak,
 )
-from rustray._runtime.client.functions import LastCall
+from rustray._client.functions import LastCall
 from rustray.runtime_context import RuntimeContext
 
 MEASURED_AFTER_S = 0.01

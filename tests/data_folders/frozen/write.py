@@ -23,7 +23,7 @@ from pathlib import Path
 
 import rustray
 from tests.support.notebook import Notebook
-from tests.unit.runtime.project.node import Node
+from tests.unit.file_sync.node import Node
 
 HEADS = [f"127.0.12.{number}:6380" for number in (1, 2, 3)]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import rustray
 from rustray._base.wire.messages.queries import ListActors
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.actor import exit_actor
 
 

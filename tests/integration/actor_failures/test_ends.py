@@ -16,8 +16,8 @@ import pytest
 import rustray
 from rustray._base.wire.messages.queries import ListNodes
 from rustray._base.wire.security import TOKEN_VARIABLE
-from rustray._runtime.client.actors import MAX_IN_FLIGHT
-from rustray._runtime.client.session import current
+from rustray._client.actors import MAX_IN_FLIGHT
+from rustray._client.session import current
 from rustray.errors import ActorDiedError, ActorNotFoundError, ActorUnavailableError, OwnerDiedError
 from rustray.testing import Cluster
 from rustray.util import list_named_actors
@@ -242,7 +242,7 @@ class TestTheCallerEnds:
             opener.daemon = True
             opener.start()
         else:
-            rustray._runtime.api.connect.DELIVER_S = 2
+            rustray._api.connect.DELIVER_S = 2
         """
         printed = finish(start_caller(standalone, tmp_path, code), "exit")
         gate.open()

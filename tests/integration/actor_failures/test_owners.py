@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.errors import (
     ActorDiedError,
     ActorNotFoundError,

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.actor import exit_actor
 from rustray.errors import (
     ActorDiedError,

@@ -12,8 +12,8 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import ListWorkers, StoreStats
-from rustray._runtime.client.node_link import HeadContact
-from rustray._runtime.client.session import current
+from rustray._client.node_link import HeadContact
+from rustray._client.session import current
 from rustray.errors import ActorAlreadyExistsError, ActorNotFoundError
 from rustray.util import list_named_actors
 from tests.integration.actors.classes import Counter, Keeper, value_after_gate

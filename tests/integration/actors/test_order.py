@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray._runtime.worker.process import Worker
+from rustray._worker.process import Worker
 from rustray.actor import exit_actor
 from rustray.errors import ActorDiedError, ActorUnavailableError, TaskCancelledError
 from rustray.util import list_named_actors

@@ -25,7 +25,7 @@ def test_get_raises_the_users_type_with_the_remote_traceback():
     assert isinstance(caught.value, errors.TaskError)
     assert caught.value.args == (42,) and caught.value.hint == "glue"
     assert "in inner_function" in str(caught.value) and "Broken" in str(caught.value)
-    assert "rustray/_runtime/worker" not in str(caught.value)
+    assert "rustray/_worker" not in str(caught.value)
 
 
 def test_exceptions_of_nested_tasks():

@@ -11,7 +11,7 @@ import pytest
 import rustray
 from rustray import exceptions as errors
 from rustray._base.wire.messages.queries import KeepObject
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.support import WAIT_S
 
 

@@ -36,7 +36,7 @@ def test_os_exit_raises_worker_exited_error():
 
 def test_a_task_or_an_actor_that_closes_the_socket_of_its_worker_fails():
     def close():
-        from rustray._runtime.worker.channel import running
+        from rustray._worker.channel import running
 
         os.close(running.get().channel.connection.fd)
 

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 import rustray
+from rustray._api import connect
 from rustray._base.wire.messages.queries import ListErrors
-from rustray._runtime.api import connect
-from rustray._runtime.client import node_link
-from rustray._runtime.client.session import current
+from rustray._client import node_link
+from rustray._client.session import current
 from rustray.errors import GetTimeoutError, OutcomeUnknownError, SessionError
 from rustray.testing import Cluster
 from tests.support import WAIT_S, Gate, eventually

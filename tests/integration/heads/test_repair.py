@@ -15,11 +15,11 @@ import rustray
 from rustray import clusters, kv
 from rustray._base.wire.messages.queries import GetHealthReport, ListHeads
 from rustray._base.wire.security import split_address
+from rustray._cli import main
+from rustray._client.session import current
 from rustray._cluster.deploy import repair
 from rustray._cluster.deploy.registry import Process
 from rustray._cluster.head.metrics import SEND_EVERY_S
-from rustray._runtime.client.session import current
-from rustray._ui.cli import main
 from rustray.errors import ClusterStartError, VersionMismatchError
 from tests.support import WAIT_S, eventually
 

@@ -18,7 +18,7 @@ from rustray._base.wire.messages.queries import ListJobs, ListNodes, ListObjects
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.cluster import Cluster
 from rustray._cluster.deploy.connection import reach
-from rustray._ui.notebook.line_commands import connect
+from rustray._magics.commands import connect
 from rustray.errors import ClusterStartError, OptionError
 from rustray.testing import family, wait_until_gone
 from tests.support import Gate, eventually, is_running, run_program, rustray_command

@@ -22,10 +22,10 @@ import pytest
 import rustray
 from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.wire.messages.queries import ListActorNames
+from rustray._client.session import current
 from rustray._cluster.deploy import registry
+from rustray._file_sync import files, folders
 from rustray._maps import progress
-from rustray._runtime.client.session import current
-from rustray._runtime.project import files, folders
 from rustray.errors import MapError, RuntimeEnvSetupError, RustRayError
 from rustray.testing import Cluster, Host
 from rustray.util import state

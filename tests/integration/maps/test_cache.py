@@ -13,11 +13,11 @@ import pytest
 
 import rustray
 from rustray._base.model.options import TaskOptions
-from rustray._runtime.client.session import current
-from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Subject
+from rustray._client.session import current
+from rustray._fingerprints.values.fingerprints import Fingerprint, Subject
 from rustray.errors import OptionError
 from tests.support import run_program
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 DRAW = "import os, rustray\ndef f(*args): return os.urandom(8), "
 

@@ -12,15 +12,15 @@ import pytest
 
 import rustray
 from rustray._base.system.files import devices_with_access_times
+from rustray._fingerprints.files.stamps import FINE_TICK_S
 from rustray._maps import progress
 from rustray._maps.driver.card import MapCard
 from rustray._maps.driver.inputs import READ_S
 from rustray._maps.saved.lookup.map_values import UNSEEN
-from rustray._runtime.fingerprints.files.stamps import FINE_TICK_S
 from tests.support import eventually, run_program
 from tests.support.data_files import write_number
 from tests.support.notes import notes_of
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 
 @pytest.fixture(autouse=True)

@@ -36,7 +36,7 @@ from rustray.errors import (
 )
 from tests.support import Gate, eventually, tick, ticks
 from tests.support.streams import streams_of
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 
 def test_values_are_in_order() -> None:

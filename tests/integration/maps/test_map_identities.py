@@ -18,7 +18,7 @@ from rustray._base.text.code import line_of
 from rustray._maps import progress
 from rustray._maps.records import Origin
 from tests.support import Gate
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 PROGRAM = """
 import dataclasses, functools

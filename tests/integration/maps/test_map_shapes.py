@@ -21,7 +21,7 @@ import pytest
 
 import rustray
 from rustray._maps.driver import inputs
-from rustray._pickling.serialization import classes
+from rustray._pickling import classes
 from rustray.errors import OptionError
 from tests.support import Gate, eventually, tick, ticks
 from tests.support.ssh_server import also_over_ssh

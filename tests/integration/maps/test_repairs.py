@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 import rustray
+from rustray._client.session import current
 from rustray._maps import progress
 from rustray._maps.driver.run import MapRun
-from rustray._runtime.client.session import current
 from rustray.errors import ResumeError
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 
 @pytest.fixture(autouse=True)

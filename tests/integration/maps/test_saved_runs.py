@@ -14,16 +14,16 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray._cli import main
+from rustray._magics.commands import run_list
 from rustray._maps import progress
 from rustray._maps.saved.writing import expendable, saver
 from rustray._storage.durable import record_file
 from rustray._storage.durable.runs import RunStore, read_all
-from rustray._ui.cli import main
-from rustray._ui.notebook.line_commands import run_list
 from rustray.errors import RustRayError
 from tests.support import Gate, eventually
 from tests.support.notes import notes_of
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 MB = 1_100_000
 

@@ -20,7 +20,7 @@ import rustray
 from rustray._base.system.files import devices_with_access_times
 from rustray._maps import progress
 from tests.support.data_files import read_number, write_number
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ import rustray
 from tests.support import eventually, local_modules, run_program
 from tests.support.local_modules import Load, everywhere, module_numbers
 from tests.support.notes import notes_of
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 folder = local_modules.folder
 load = local_modules.load

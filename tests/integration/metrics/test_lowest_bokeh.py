@@ -18,7 +18,7 @@ PROGRAM = """
 import json, sys
 sys.path.insert(0, sys.argv[1])
 import bokeh
-from rustray._ui.dashboard import PANELS, plots
+from rustray._dashboard import PANELS, plots
 
 json.dumps(plots.items(list(PANELS)))
 assert bokeh.__version__.encode() in plots.bokehjs()

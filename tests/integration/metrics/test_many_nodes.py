@@ -13,9 +13,9 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages import queries
+from rustray._cli import main
 from rustray._cluster.head.metrics import SEND_EVERY_S
-from rustray._ui.cli import main
-from rustray._ui.dashboard import prometheus
+from rustray._dashboard import prometheus
 from rustray.testing import Cluster
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from tests.integration.metrics import work

@@ -16,7 +16,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages import queries
-from rustray._ui.dashboard import prometheus
+from rustray._dashboard import prometheus
 from tests.integration.metrics.work import query
 from tests.support import Gate, eventually
 from tests.support.fixtures import cluster_fixture

@@ -15,7 +15,7 @@ import pytest
 import rustray
 from rustray._base.system.processes import proportional_memory
 from rustray._base.wire.messages import queries
-from rustray._ui.dashboard import prometheus
+from rustray._dashboard import prometheus
 from tests.integration.metrics import work
 from tests.integration.metrics.work import query
 from tests.support import Gate, eventually

@@ -9,7 +9,7 @@ import numpy as np
 
 import rustray
 from rustray._base.wire.messages.queries import ListFunctionMetrics, ListTaskEvents
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.integration.actors.classes import Counter
 from tests.support import eventually
 

@@ -77,7 +77,7 @@ def test_cards_in_a_notebook_that_ran_without_a_front_end(tmp_path: Path) -> Non
 def test_cards_are_updated_after_an_internal_error(notebook: Notebook, tmp_path: Path) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
     notebook.run(
-        "from rustray._ui.notebook.cell_card import CellCard\nerrors = []\nkept = CellCard._progress\n"
+        "from rustray._magics.cell_card import CellCard\nerrors = []\nkept = CellCard._progress\n"
         "def defect(card): errors.append(1); raise ZeroDivisionError\n"
     )
     shown = notebook.run("%%remote -b --name odd\ngate.wait()")

@@ -14,7 +14,7 @@ from typing import Any
 import ipykernel
 import pytest
 
-from rustray._runtime.worker.output import BAR_S
+from rustray._worker.output import BAR_S
 from tests.support import Gate
 from tests.support.notebook import CELL_S, Notebook, Shown, is_idle
 
@@ -184,7 +184,7 @@ def test_the_capture_magic_captures_output_and_displays(notebook: Notebook) -> N
 def test_equal_lines_of_several_workers_are_shown_once(notebook: Notebook, gate: Gate) -> None:
     # On a busy machine, the workers may start one after another.
     notebook.run(
-        "gate.open()\nfrom rustray._runtime.console import transcript\n"
+        "gate.open()\nfrom rustray._console import transcript\n"
         "kept, transcript.REPORT_S = transcript.REPORT_S, 60.0"
     )
     shown = notebook.run(

@@ -133,7 +133,7 @@ def test_a_short_background_cell_is_saved_or_reported_as_lost(notebook: Notebook
 )
 def test_the_saved_cells_of_a_release(notebook: Notebook, archive: Path, tmp_path: Path) -> None:
     shutil.unpack_archive(archive, tmp_path)
-    shown = notebook.run("print(rustray._runtime.client.notebook_identity.notebook_id(), end='')")
+    shown = notebook.run("print(rustray._client.notebook_identity.notebook_id(), end='')")
     for file in tmp_path.glob("runs/*/*/state"):
         file.write_text(json.dumps(json.loads(file.read_text()) | {"notebook": shown.text["stdout"]}))
     shutil.copytree(tmp_path / "runs", Path(os.environ["RUSTRAY_DATA_DIR"], "runs"), dirs_exist_ok=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import rustray
 from rustray._base.wire.messages.queries import ListActorNames
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.support import eventually, rustray_command
 from tests.support.notebook import OPEN, Notebook
 

@@ -12,7 +12,7 @@ import anywidget
 import pytest
 
 from rustray._base.text import clock
-from rustray._ui.dashboard.picture import RENEW_S
+from rustray._dashboard.picture import RENEW_S
 from tests.support import eventually
 from tests.support.notebook import Notebook, Shown
 
@@ -58,9 +58,7 @@ def test_only_the_notebooks_own_work_keeps_the_view_active(notebook: Notebook, t
     notebook.run("%%actor colleague\nclass Colleague:\n    def start(self, task): self.ref = task.remote()")
     notebook.run("rustray.get(colleague.start.remote(rustray.remote(num_cpus=0)(lambda: gate.wait())))")
     gate.wait_for_waiters()
-    notebook.run(
-        "from unittest.mock import patch\npatch('rustray._ui.dashboard.picture.FOLLOW_S', 0.1).start()"
-    )
+    notebook.run("from unittest.mock import patch\npatch('rustray._dashboard.picture.FOLLOW_S', 0.1).start()")
     try:
         shown = notebook.run("%rustray dashboard")
         own_gate = notebook.make_gate(tmp_path / "own")
@@ -102,7 +100,7 @@ def test_the_view_is_renewed_until_a_page_answers(notebook: Notebook, tmp_path: 
     gate = notebook.make_gate(tmp_path / "gate")
     shown = notebook.run(
         "import rustray.dashboard\nfrom unittest.mock import patch\n"
-        f"with patch('rustray._ui.dashboard.widget.anywidget_version', return_value={served!r}):\n"
+        f"with patch('rustray._dashboard.widget.anywidget_version', return_value={served!r}):\n"
         "    board = rustray.dashboard.show()\n"
         "    display(board)"
     )

@@ -59,7 +59,7 @@ def test_the_dashboard_of_a_console_names_top(console: Notebook) -> None:
 def test_a_blocking_cell_of_a_batch_run_has_a_card_only_if_it_fails(batch: Notebook) -> None:
     batch.run(
         "from unittest import mock\n"
-        "for name in '_ui.notebook.cell_card', '_cells.kernel.uploads':\n"
+        "for name in '_magics.cell_card', '_cells.kernel.uploads':\n"
         "    mock.patch(f'rustray.{name}.CARD_S', 0).start()"
     )
     try:

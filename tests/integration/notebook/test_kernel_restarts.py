@@ -21,7 +21,7 @@ from tests.support.notebook import OPEN, STOPPED, Notebook
 def server_of(notebook: Notebook) -> int:
     """Return the pid of the notebook's own cluster."""
     shown = notebook.run(
-        "from rustray._cluster.deploy import registry\nfrom rustray._runtime.client.session import current\n"
+        "from rustray._cluster.deploy import registry\nfrom rustray._client.session import current\n"
         "next(p.pid for p in registry.processes() if p.socket == current().info['socket'])"
     )
     return int(shown.value or 0)
@@ -258,11 +258,11 @@ def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
         gate.wait_for_waiters(2)
         # The threads that follow the cells must not stop them while the old kernel leaves its cluster.
         assert not notebook.run(
-            "rustray._runtime.client.session.current().on_leave.append(lambda: time.sleep(1))"
+            "rustray._client.session.current().on_leave.append(lambda: time.sleep(1))"
         ).error
         notebook.restart()
         notebook.run(OPEN)
-        notebook.run("cells = rustray._ui.notebook.line_commands.attach.attach()\n" * 2)
+        notebook.run("cells = rustray._magics.commands.attach.attach()\n" * 2)
         printed = notebook.run("%rustray cancel one").text["stdout"]
         assert printed.startswith("rustray: one") and STOPPED.search(printed)
         notebook.run("rustray.cancel(cells['two'])")

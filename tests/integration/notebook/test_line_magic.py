@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import rustray.clusters
-from rustray._ui.notebook.line_commands.line_magic import RUSTRAY
+from rustray._magics.commands.line_magic import RUSTRAY
 from tests.support.notebook import CELL_S, PATIENT, Notebook
 
 

@@ -208,7 +208,7 @@ def fetch(x):
     return open(path).read()
 def marker_of(path):
     from rustray._maps.saved.worker import _session_folder
-    from rustray._runtime.fingerprints.files.unfinished import _key
+    from rustray._fingerprints.files.unfinished import _key
     return f"{{_session_folder()}}/unfinished/{{_key(os.path.abspath(path))}}"
 """)
     error = notebook.run(f"%%remote --map --concurrency 1\n{loop('fetch(x)', inputs='[2]')}").error

@@ -139,7 +139,7 @@ def test_large_variables_wait_on_the_cluster(notebook: Notebook, ending: str) ->
 def test_a_variable_that_does_not_fit_into_the_store_does_not_fail_the_loop(notebook: Notebook) -> None:
     setup = """
 def fill_store():
-    from rustray._runtime.client.session import current
+    from rustray._client.session import current
     store = current().store
     def refuse(_values):
         del store.write_results

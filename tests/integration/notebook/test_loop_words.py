@@ -12,8 +12,8 @@ from tests.support.notebook import Notebook, Shown
 SETUP = """
 import os, signal, sys, time
 from rustray._base.wire.messages.queries import ListRuns
-from rustray._runtime.client.session import current
-from rustray._ui.dashboard import run_page, runs
+from rustray._client.session import current
+from rustray._dashboard import run_page, runs
 
 def page(name):
     query = current().requests.query

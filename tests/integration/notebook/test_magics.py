@@ -215,7 +215,7 @@ def test_panels_are_updated_while_a_cell_runs(notebook: Notebook) -> None:
 def test_hidden_panels_are_not_updated(notebook: Notebook) -> None:
     show_panels(notebook)
     notebook.run(
-        "from rustray._ui.dashboard import widget as watch, widget\nfrom tests.support import eventually\n"
+        "from rustray._dashboard import widget as watch, widget\nfrom tests.support import eventually\n"
         "kept, watch.VISIBLE_S = watch.VISIBLE_S, 0.0"
     )
     # No page is open, so the widget counts as hidden when this cell starts.

@@ -16,7 +16,7 @@ setrlimit(RLIMIT_NOFILE, (256, getrlimit(RLIMIT_NOFILE)[1]))
 """
 IN_SERVER = """
 from rustray._cells.cell_client import cell_client
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 in_server = cell_client(current()).in_store
 """
 

@@ -121,7 +121,7 @@ def test_the_error_below_a_loop_says_if_its_hash_was_given_up(cell: Cell) -> Non
     give_up = """
 from unittest import mock
 from rustray._maps.saved.lookup.describer import Describer
-from rustray._runtime.fingerprints.values.needless import _check, _Needless
+from rustray._fingerprints.values.needless import _check, _Needless
 def give_up(*arguments, **options):
     if _check.get():
         raise _Needless

@@ -14,7 +14,7 @@ import pytest
 
 import rustray
 from rustray._base.model.previews import Preview
-from rustray._ui.dashboard.runs import short_line
+from rustray._dashboard.runs import short_line
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.notebook import OPEN, PATIENT, Notebook
 
@@ -167,7 +167,7 @@ def test_the_advice_to_cancel_an_execution_of_an_earlier_kernel_works(notebook: 
 
 
 def test_the_run_is_lost_with_its_cell_server(notebook: Notebook, gate: Gate) -> None:
-    server = "rustray._cells.cell_client.cell_client(rustray._runtime.client.session.current())"
+    server = "rustray._cells.cell_client.cell_client(rustray._client.session.current())"
     pid = notebook.run(f"import os\n{server}.in_store(lambda store: os.getpid())").value
     cell = notebook.start(nest("killed", outer="size == 2 and (gate.wait(), 1 / 0)"))
     gate.wait_for_waiters()

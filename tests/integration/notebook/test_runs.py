@@ -95,7 +95,7 @@ def test_the_map_of_a_killed_script_is_lost(address: str, tmp_path: Path) -> Non
 @pytest.mark.parametrize("options", ["", "--map", "-w measured"])
 def test_a_long_run_shows_what_it_has_used(kernel: Notebook, options: str) -> None:
     line = r"CPU seconds, (\d+ % busy, )?at most \d+ MiB"
-    kernel.run("from rustray._base.text import usage\nfrom rustray._ui.notebook import cell_card")
+    kernel.run("from rustray._base.text import usage\nfrom rustray._magics import cell_card")
     kernel.run("cell_card.CARD_S = 0")
     cell = f"%%remote --name used {options}\nfor n in range(2): time.sleep(0.5)"
     assert "CPU seconds" not in kernel.run(cell).card

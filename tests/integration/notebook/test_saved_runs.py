@@ -36,7 +36,7 @@ points = [dict(n=n) for n in range({COUNT})]
 """
 PIDS = """
 from rustray._cluster.deploy import registry
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray._cells.cell_client import cell_client
 node = next(p.pid for p in registry.processes() if p.socket == current().info["socket"])
 print(os.getpid(), cell_client(current()).in_store(lambda store: os.getpid()), node)

@@ -24,7 +24,7 @@ DEFINITIONS = """
 import gc, os, time
 from rustray._base.system.memory import return_free_memory
 from rustray._base.wire.messages.queries import StoreStats
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 
 class Blob:
     def __init__(self, size=1 << 20):

@@ -172,7 +172,7 @@ def test_an_interrupt_right_after_the_submission_leaves_nothing_running(
     notebook.run("setattr(place, name, kept)")
     assert shown.kind == "KeyboardInterrupt" and f"pressed{background}: " in shown.error
     printed = notebook.run(
-        "from rustray._runtime.client.session import current\n"
+        "from rustray._client.session import current\n"
         "[cell.status for client in cell_client.known_clients(current()) for cell in client.cells()"
         f" if cell.name == 'pressed{background}' and cell.status.value != 'stopped']"
     )

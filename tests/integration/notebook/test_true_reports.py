@@ -12,8 +12,8 @@ import pytest
 
 from rustray import clusters
 from rustray._base.wire.messages.queries import ListErrors, ListFunctionMetrics, ListRuns
-from rustray._ui.dashboard.overview_tables import runs_table
-from rustray._ui.dashboard.readers import Answers, Progress
+from rustray._dashboard.overview_tables import runs_table
+from rustray._dashboard.readers import Answers, Progress
 from tests.support import eventually
 from tests.support.notebook import Notebook
 

@@ -17,7 +17,7 @@ rustray.init(cluster.address)
 """
 # The second large array waits for the test, as on a slow link.
 SLOW_LINK = """import time
-from rustray._runtime.client import repeated_parts
+from rustray._client import repeated_parts
 repeated_parts.KEEP_BYTES = 20 << 20
 keep, calls = CellClient.keep, []
 def slow_keep(client, values):

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._pickling.serialization import copies
-from rustray._runtime.client.session import current
+from rustray._client.session import current
+from rustray._pickling import copies
 from tests.support import eventually
 from tests.support.loops import collected
 from tests.support.notebook import Notebook

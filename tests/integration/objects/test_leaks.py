@@ -10,8 +10,8 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import LoseObject
-from rustray._runtime.client.session import current
-from rustray._runtime.worker.channel import ResultSender
+from rustray._client.session import current
+from rustray._worker.channel import ResultSender
 from rustray.exceptions import RustRayError, TaskCancelledError
 from tests.support import Gate, eventually, tick, ticks
 from tests.support.leaks import cluster as cluster  # a fixture

@@ -15,7 +15,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import KeepObject, Query
-from rustray._runtime.client.node_link import Requests
+from rustray._client.node_link import Requests
 from rustray.errors import (
     ConflictError,
     ObjectNotFoundError,
@@ -93,7 +93,7 @@ def test_removed_and_unnamed_objects_are_freed(cluster: Cluster) -> None:
         rustray.put(np.zeros(900_000), name="removed", expect=7)
     program = """
         import os, sys, numpy, rustray
-        from rustray._runtime.client.session import current
+        from rustray._client.session import current
         from rustray._base.wire.messages.queries import KeepObject
         rustray.init(sys.argv[1])
         ref = rustray.put(numpy.zeros(900_000))

@@ -16,7 +16,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import ClusterSamples, StoreStats
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.support import WAIT_S, eventually, run_program, small_disk
 from tests.support.fixtures import cluster_fixture
 

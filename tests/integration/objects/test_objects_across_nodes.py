@@ -12,7 +12,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import StoreStats
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.testing import Cluster
 from tests.support import WAIT_S, Gate, eventually, tick, ticks
 

@@ -11,7 +11,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import StoreStats
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.testing import Cluster
 from tests.support import eventually
 

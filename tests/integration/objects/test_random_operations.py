@@ -19,7 +19,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import LoseObject
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.exceptions import (
     ActorDiedError,
     ActorUnavailableError,

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 import rustray
-from rustray._runtime.fingerprints.values import fingerprints
+from rustray._fingerprints.values import fingerprints
 from rustray.errors import DeserializationError
 
 

@@ -15,9 +15,9 @@ import pytest
 
 import rustray
 from rustray._base.wire.security import TOKEN_VARIABLE
+from rustray._cli import main
 from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.processes import free_ports
-from rustray._ui.cli import main
 from rustray.errors import ClusterStartError
 from rustray.testing import Cluster
 from tests.support import (

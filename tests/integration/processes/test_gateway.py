@@ -89,7 +89,7 @@ class TestGateway:
         monkeypatch.setenv(TOKEN_VARIABLE, cluster.token)
         program = """
             import sys, rustray
-            from rustray._runtime.client.session import current
+            from rustray._client.session import current
             from rustray._base.wire.messages.queries import StoreStats
             from tests.support import eventually
             rustray.init(sys.argv[1])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rustray._base.wire.messages.queries import ListFunctionMetrics, ListTaskEvents
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.testing import Cluster
 from tests.support import eventually, run_program
 

@@ -17,10 +17,10 @@ import rustray.clusters
 from rustray._base.metrics.runs import QUICK_S
 from rustray._base.wire.messages.queries import AwaitRunEnd
 from rustray._cells.delivery import RECEIPT_S
+from rustray._cli import main
+from rustray._cli.runs import EXIT_CODES, NOT_RUNNING
 from rustray._cluster.deploy.connection import Contact
 from rustray._storage.durable.runs import UNSAVED, RunStore, StoredRun, read_all
-from rustray._ui.cli import main
-from rustray._ui.cli.runs import EXIT_CODES, NOT_RUNNING
 from tests.support import WAIT_S, Gate, eventually, start_program
 from tests.support.notebook import Notebook
 
@@ -36,7 +36,7 @@ rustray.map(lambda x: gate.wait() or 1 / x, [int(sys.argv[1])], name="nightly fi
 """
 SET_TIMES = """
 from rustray._cells.cell_client import cell_client
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 
 def set_times(_store):
     from rustray._cells import delivery
@@ -129,7 +129,7 @@ def test_a_run_whose_cluster_is_elsewhere_is_followed_on_the_disk(tmp_path, monk
         monkeypatch.setattr("rustray._cluster.deploy.registry.clusters", dict)
         assert main(["cancel", NAME]) == 1 and "another cluster" in capsys.readouterr().err
         clock = SimpleNamespace(sleep=lambda _seconds: Gate(tmp_path / "gate").open())
-        monkeypatch.setattr("rustray._ui.cli.runs.time", clock)
+        monkeypatch.setattr("rustray._cli.runs.time", clock)
         assert main(["runs", NAME, "--wait"]) == EXIT_CODES["failed"]
 
 
@@ -170,7 +170,7 @@ def test_the_wait_for_a_cell_ends_after_its_variables_are_saved(notebook, tmp_pa
     with pytest.MonkeyPatch.context() as patch:
         if is_elsewhere:
             patch.setattr("rustray._cluster.deploy.registry.clusters", dict)
-            patch.setattr("rustray._ui.cli.runs.time", SimpleNamespace(sleep=lambda _seconds: gate.open()))
+            patch.setattr("rustray._cli.runs.time", SimpleNamespace(sleep=lambda _seconds: gate.open()))
         wait_until_listed(capsys)
         once_waiting(patch, gate.open)
         assert main(["runs", NAME, "--wait"]) == 0

@@ -7,8 +7,8 @@ import threading
 import pytest
 
 import rustray
-from rustray._runtime.client.cancellation import unfinished_tasks
-from rustray._runtime.client.session import current
+from rustray._client.cancellation import unfinished_tasks
+from rustray._client.session import current
 from rustray.testing import Cluster
 from tests.support import eventually, tick, ticks
 from tests.support.drop_ins import DROP_INS, opened

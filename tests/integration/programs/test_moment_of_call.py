@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.client.tasks import TaskTemplate
+from rustray._client.tasks import TaskTemplate
 from rustray.errors import RuntimeEnvSetupError
 from tests.support import Gate, run_program
 

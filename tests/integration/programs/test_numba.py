@@ -70,7 +70,7 @@ def test_two_versions_of_a_function_never_share_a_name(run: Run) -> None:
 
         # A new kernel counts from 1 again.
         import itertools
-        from rustray._pickling.serialization import snapshot
+        from rustray._pickling import snapshot
         snapshot.process_name = lambda: "another kernel"
         numba.core.bytecode.FunctionIdentity._unique_ids = itertools.count(1)
         third = define(3)

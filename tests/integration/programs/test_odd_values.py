@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.client.session import current
-from rustray._ui.dashboard import prometheus
+from rustray._client.session import current
+from rustray._dashboard import prometheus
 from tests.support import eventually
 
 HUGE = 10**30

@@ -64,7 +64,7 @@ def test_each_bar_closes_once_even_if_its_worker_dies() -> None:
             rustray.get(dies.remote())
         except rustray.exceptions.WorkerCrashedError:
             pass
-        while rustray._runtime.client.session.current().output.bars:
+        while rustray._client.session.current().output.bars:
             time.sleep(0.05)
         """
     )

@@ -25,7 +25,7 @@ IMPORTED_FIRST = {"attr", "bs4", "mpmath", "pygments", "sympy", "toolz", "yaml"}
 
 CHECK = """
 import rustray, sys
-from rustray._pickling.serialization import modules
+from rustray._pickling import modules
 
 assert modules.find(sys.argv[1]), "the package is not local"
 rustray.init("local", num_cpus=1)

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray._runtime.client.error_reports import ErrorReports
-from rustray._runtime.client.session import current
+from rustray._client.error_reports import ErrorReports
+from rustray._client.session import current
 from rustray.actor import exit_actor
 from rustray.exceptions import ActorDiedError
 from tests.support import Gate, eventually, run_program

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray._runtime.api.explanation import Explanation
+from rustray._api.explanation import Explanation
 from rustray.errors import OptionError, SessionError
 from tests.support import eventually, run_program
 from tests.support.fixtures import cluster_fixture
@@ -167,7 +167,7 @@ def test_invalid_ids_and_lost_owners_are_errors() -> None:
 DRIVER_THAT_WAITS = """
     import sys, time, threading
     import rustray
-    from rustray._runtime.console import wait_warnings
+    from rustray._console import wait_warnings
     wait_warnings.HELD_S, wait_warnings.INFEASIBLE_S = 0.5, 0.8
     rustray.init(num_cpus=1)
 
@@ -214,7 +214,7 @@ TASK_THAT_WAITS = """
 
     @rustray.remote(num_cpus=0)
     def outer(name):
-        from rustray._runtime.console import wait_warnings
+        from rustray._console import wait_warnings
         wait_warnings.INFEASIBLE_S = wait_warnings.HELD_S = 0.5
         ref = nested.remote()
         for _ in range(2):

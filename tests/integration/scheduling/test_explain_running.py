@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 import rustray
+from rustray._api import progress
+from rustray._api.explanation import Explanation
 from rustray._base.wire.messages.queries import ListErrors, ListTaskEvents, ListWorkerLoads
-from rustray._runtime.api import progress
-from rustray._runtime.api.explanation import Explanation
-from rustray._runtime.client.session import current
-from rustray._ui.dashboard.diagnosis_tables import details_html
+from rustray._client.session import current
+from rustray._dashboard.diagnosis_tables import details_html
 from rustray.errors import OptionError
 from tests.support import WAIT_S, Gate, eventually, run_program
 from tests.support.fixtures import cluster_fixture

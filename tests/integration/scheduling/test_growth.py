@@ -12,7 +12,7 @@ import pytest
 import rustray
 from rustray._base.model.launches import LABEL, Launch
 from rustray._base.wire.messages.queries import GetWorkload, ReportLaunches
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.errors import InfeasibleError
 from rustray.exceptions import OutOfMemoryError
 from rustray.testing import Cluster

@@ -19,7 +19,7 @@ import pytest
 
 import rustray
 from rustray._base.system.processes import private_memory
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.exceptions import OutOfMemoryError
 from tests.support import WAIT_S, Gate, eventually, is_running
 

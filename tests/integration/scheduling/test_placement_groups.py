@@ -12,7 +12,7 @@ import pytest
 
 import rustray
 from rustray import exceptions
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.testing import Cluster
 from rustray.util import (
     get_current_placement_group,

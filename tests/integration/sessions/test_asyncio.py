@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.integration.sessions.functions import double
 from tests.support import Gate, eventually, run_program
 

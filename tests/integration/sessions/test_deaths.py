@@ -11,7 +11,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import StoreStats
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.integration.sessions.functions import double
 from tests.support import close_pipes, eventually, is_running, run_program, start_program
 
@@ -106,8 +106,8 @@ OWN_CLUSTER = """
     actor = Actor.remote()
     big = rustray.put(np.ones(1 << 20))
     worker, child = rustray.get(start.remote())
-    from rustray._runtime.client.session import current
-    from rustray._runtime.api.connect import _server
+    from rustray._client.session import current
+    from rustray._api.connect import _server
     pids = _server.process.pid, worker, child, rustray.get(actor.pid.remote())
     try:  # the test interrupts the program after this line
         print(*pids, context["session_dir"], flush=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import rustray
 from rustray._base.wire.messages.queries import LoseObject
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.support import eventually
 
 CPUS = 2

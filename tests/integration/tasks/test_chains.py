@@ -10,8 +10,8 @@ import pytest
 import rustray
 from rustray._base.model import ids
 from rustray._base.wire.messages.queries import StoreStats
-from rustray._runtime.client import lineage
-from rustray._runtime.client.session import current
+from rustray._client import lineage
+from rustray._client.session import current
 from rustray.exceptions import ObjectLostError
 from tests.integration.tasks.functions import BIG, hold, lose
 from tests.support import WAIT_S, Gate, eventually, tick, ticks

@@ -11,9 +11,9 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import LoseObject
-from rustray._runtime.client import class_cache
-from rustray._runtime.client.session import current
-from rustray._runtime.worker import function_cache
+from rustray._client import class_cache
+from rustray._client.session import current
+from rustray._worker import function_cache
 from tests.integration.tasks.functions import BIG, CPUS
 from tests.support import eventually, tick, ticks
 

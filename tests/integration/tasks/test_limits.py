@@ -42,7 +42,7 @@ class TestLimits(Limits):
                     failures.append(1)
                     raise RuntimeError("dictionary changed size during iteration")
 
-                with mock.patch("rustray._runtime.worker.failures.KeptFailures.tick", fail):
+                with mock.patch("rustray._worker.failures.KeptFailures.tick", fail):
                     eventually(lambda: len(failures) > 1)
 
             def hang(self):

@@ -16,7 +16,7 @@ import rustray
 from rustray.errors import RustRayError, SerializationError
 from tests.support import local_modules, run_program, ticks
 from tests.support.local_modules import Load, everywhere, module_numbers
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 folder = local_modules.folder
 load = local_modules.load
@@ -238,7 +238,7 @@ def test_a_task_starts_from_the_values_of_its_call_but_keeps_what_it_has_loaded(
 def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
     load: Load, tmp_path: Path, recwarn: pytest.WarningsRecorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rustray._runtime.client.snapshots.NOTABLE_S", 1e-4)
+    monkeypatch.setattr("rustray._client.snapshots.NOTABLE_S", 1e-4)
     module = load("""
         import os
         from tests.support import tick

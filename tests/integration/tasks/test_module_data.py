@@ -12,8 +12,8 @@ import psutil
 import pytest
 
 import rustray
-from rustray._pickling.serialization import snapshot
-from rustray._pickling.serialization.local import baseline, large_data, origins
+from rustray._pickling import snapshot
+from rustray._pickling.local_modules import baseline, large_data, origins
 from tests.support import local_modules
 from tests.support.local_modules import Load, everywhere
 

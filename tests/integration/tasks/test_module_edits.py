@@ -17,7 +17,7 @@ import rustray
 from rustray.util.multiprocessing import Pool
 from tests.support import local_modules, run_program
 from tests.support.local_modules import Load, everywhere
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 folder = local_modules.folder
 load = local_modules.load

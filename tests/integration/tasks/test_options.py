@@ -8,7 +8,7 @@ import time
 import pytest
 
 import rustray
-from rustray._pickling.serialization import snapshot
+from rustray._pickling import snapshot
 from tests.integration.tasks.functions import CPUS, add, echo
 from tests.support import eventually
 

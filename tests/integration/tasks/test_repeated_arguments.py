@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from rustray.util.executor import Executor
 from tests.integration.tasks.functions import hold
 from tests.support import WAIT_S, Gate, eventually

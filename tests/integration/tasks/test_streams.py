@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.integration.tasks.functions import BIG, echo
 from tests.support import WAIT_S, Gate, eventually, tick, ticks
 

@@ -10,7 +10,7 @@ import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import LoseObject
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.integration.tasks.functions import BIG, add, echo, hold
 from tests.support import Gate, eventually, threads_in_get
 

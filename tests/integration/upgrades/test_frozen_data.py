@@ -18,12 +18,12 @@ from rustray._base.system.processes import file_system_view
 from rustray._base.wire import disk_format
 from rustray._base.wire.builds import INSTALLATION
 from rustray._cluster.consensus.snapshot import pack_snapshot, read_snapshot
-from rustray._runtime.project.file_server import ProjectFileServer
+from rustray._file_sync.file_server import ProjectFileServer
 from rustray.errors import ActorDiedError, TaskError, TaskTimeoutError
 from tests.conftest import folder_until_exit
 from tests.support import WAIT_S, rustray_command
 from tests.support.notebook import Notebook
-from tests.unit.runtime.project.node import Node
+from tests.unit.file_sync.node import Node
 
 IS_SAME_PYTHON = sys.version_info[:2] == (3, 11)
 OTHER_PYTHON = r"stored with Python 3\.11.* cannot run in Python {}\.{}".format(*sys.version_info)

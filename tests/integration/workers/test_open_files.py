@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray._runtime.client.session import current
+from rustray._client.session import current
 from tests.support import eventually, local_modules
 from tests.support.fixtures import cluster_fixture
 from tests.support.local_modules import Load

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray._runtime.client import setup_steps
+from rustray._client import setup_steps
 from rustray.errors import ActorDiedError, OptionError, RuntimeEnvSetupError, SerializationError
 from tests.support import run_program
 from tests.support.fixtures import cluster_fixture

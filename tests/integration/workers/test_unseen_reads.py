@@ -12,7 +12,7 @@ from rustray._maps import progress
 from rustray._maps.saved.lookup.map_values import UNSEEN
 from tests.support import WAIT_S
 from tests.support.fixtures import cluster_fixture
-from tests.unit.runtime.fingerprints.programs import run
+from tests.unit.fingerprints.programs import run
 
 pytestmark = pytest.mark.linux
 
@@ -25,7 +25,7 @@ def sleep(x):
     time.sleep(1.1)
 
 def sleep_unobserved(x):
-    from rustray._runtime.fingerprints.files.events import unobserved
+    from rustray._fingerprints.files.events import unobserved
     with unobserved():  # as if a busy machine had paused the worker just before the element
         time.sleep(1.1)
 

@@ -100,7 +100,7 @@ def task(path):
     gc.disable()  # a collection changes the order in which later ones close the parts of a file
     opened.append(open(path, "w"))
     opened[0].write("a row")
-    worker = sys.modules["rustray._runtime.worker.process"]
+    worker = sys.modules["rustray._worker.process"]
     worker.clean_up = eval("lambda actor: (collect(), clean_up(actor))[1]", {**vars(worker), **vars(gc)})
 
 rustray.init(num_cpus=1)

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import rustray
+from rustray._client.session import current
 from rustray._cluster.node.worker_pool import ENDED, LOG_BYTES
-from rustray._runtime.client.session import current
 from rustray.testing import Cluster
 from tests.support import eventually, run_program
 

@@ -132,7 +132,7 @@ def test_a_dead_zygote_is_replaced() -> None:
         def pid():
             return os.getpid()
 
-        from rustray._runtime.api import connect as connecting
+        from rustray._api import connect as connecting
         server = psutil.Process(connecting._server.process.pid)
         actor, big = Kept.remote(), rustray.put(bytes(1 << 20))
         seen = set()
@@ -159,7 +159,7 @@ def test_actors_wait_while_the_node_cannot_open_files() -> None:
     output = run_program(
         """
         import psutil, resource, rustray
-        from rustray._runtime.api import connect as connecting
+        from rustray._api import connect as connecting
 
         rustray.init(num_cpus=1)
 

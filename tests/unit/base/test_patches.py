@@ -89,7 +89,7 @@ def test_no_other_file_patches_python(sources: dict[str, str]) -> None:
         "_base/patches.py",
         "stable.py",  # its hook stays as long as the process
         "_cluster/node/warm_zygote.py",  # only during an import
-        "_pickling/serialization/local/importer.py",  # only during an import
+        "_pickling/local_modules/importer.py",  # only during an import
         "_pools/running.py",  # only during the calls of a pool
-        "_runtime/worker/process_exit.py",  # puts Python's own streams back
+        "_worker/process_exit.py",  # puts Python's own streams back
     }

@@ -10,7 +10,7 @@ from rustray._base.errors.task_error import TaskError
 from rustray._cells.kernel.local_cells import after_cell
 from rustray._cells.kernel.named_cells import MAX_NAMED_CELLS, NamedCells, named_cells
 from rustray._cells.kernel.waiting import WaitingTable
-from rustray._ui.notebook import extension
+from rustray._magics import extension
 
 
 def test_loading_keeps_existing_variables() -> None:

@@ -10,11 +10,11 @@ import pytest
 from rustray._base.wire.messages.tasks import Printed
 from rustray._cells import cell_records
 from rustray._cells.cell_server import CellServer
+from rustray._client.records import Running
+from rustray._console.output import TASK_CHARS
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Report
-from rustray._runtime.client.records import Running
-from rustray._runtime.console.output import TASK_CHARS
-from rustray._runtime.worker.channel import running
+from rustray._worker.channel import running
 
 
 def test_a_report_follows_all_earlier_output(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+from rustray._api.status import cluster_status
 from rustray._base.metrics.task_events import FAILED, OK, FinishedTask
 from rustray._base.text.health import cluster_health
 from rustray._base.wire.messages import queries
+from rustray._dashboard.feed import Feed
 from rustray._engines.activity import SessionActivity
-from rustray._runtime.api.status import cluster_status
-from rustray._ui.dashboard.feed import Feed
 from rustray.errors import UnsupportedError
 from rustray.util.state import FUNCTIONS
 from tests.support.dashboard_rows import node

@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
+from rustray._client.session import Session
 from rustray._engines.backend import EngineBackend
 from rustray._engines.driver_service import DriverService
 from rustray._engines.environment import Environments
 from rustray._engines.records import CallServer, StartSync
-from rustray._runtime.client.session import Session
-from rustray._runtime.project.file_server import Version
-from rustray._runtime.project.files import File, Written
+from rustray._file_sync.file_server import Version
+from rustray._file_sync.files import File, Written
 from rustray.errors import RustRayError
 
 

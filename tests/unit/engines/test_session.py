@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 import rustray
+import rustray._pickling as serialization
+from rustray._api.connect import _attach
 from rustray._base.wire.messages.tasks import Plain, Printed, TaskAnswer, TaskNotice
 from rustray._cells.cell_client import earlier_clients
+from rustray._client.session import Session, current, set_current
 from rustray._engines.backend import EngineBackend
 from rustray._engines.calls import SENT_ALONE
 from rustray._engines.environment import Environments
 from rustray._engines.records import EngineJob, FinalMessage, TaskRequest
-from rustray._pickling import serialization
-from rustray._runtime.api.connect import _attach
-from rustray._runtime.client.session import Session, current, set_current
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.util import state
 from tests.support import NEVER_S, eventually
@@ -180,7 +180,7 @@ def test_a_task_that_was_held_back_can_be_cancelled(engine: InProcessEngine) -> 
 
 
 def test_stop_cancels_waiting_tasks(engine: InProcessEngine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rustray._runtime.client.cancellation.INTERRUPT_S", NEVER_S)
+    monkeypatch.setattr("rustray._client.cancellation.INTERRUPT_S", NEVER_S)
     engine.gate.clear()
     refs = [double.remote(n) for n in range(300)]
     assert rustray.cancel_all().dropped == 300

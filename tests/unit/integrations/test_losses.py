@@ -8,7 +8,7 @@ import pytest
 
 from rustray._integrations.losses import LOSSES
 from rustray._integrations.registry import WITH_LOSSES
-from rustray._pickling.serialization import deserialize, serialize
+from rustray._pickling import deserialize, serialize
 from rustray.errors import SerializationError
 
 

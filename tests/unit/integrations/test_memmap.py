@@ -13,7 +13,7 @@ import pytest
 from rustray._base.system import mapped_files
 from rustray._base.system.processes import Machine
 from rustray._integrations import numpy_memmap
-from rustray._pickling.serialization import deserialize, serialize
+from rustray._pickling import deserialize, serialize
 from rustray.errors import DeserializationError, SerializationError
 
 SHAPE = 40, 30

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from rustray._integrations.settings.cell_settings import read_settings, use_settings
-from rustray._pickling.serialization import deserialize, serialize
+from rustray._pickling import deserialize, serialize
 from rustray._values.digests import digest
 from rustray.errors import SerializationError
 from tests.support import in_own_process

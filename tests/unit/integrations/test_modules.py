@@ -16,10 +16,10 @@ import pytest
 from rustray._base import config
 from rustray._base.system import modules
 from rustray._base.system.modules import imported
+from rustray._client.imports import ImportReporter
+from rustray._client.process_context import ProcessContext
 from rustray._integrations.random_seeds import RandomSeeds
 from rustray._integrations.settings import call_settings, cell_settings
-from rustray._runtime.client.imports import ImportReporter
-from rustray._runtime.client.process_context import ProcessContext
 from tests.support import ROOT
 
 TORCH = """

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from rustray._pickling.serialization import deserialize, serialize
+from rustray._pickling import deserialize, serialize
 from tests.support import in_own_process
 
 LENGTH = 20_000  # large enough for the reducers that leave small values alone

@@ -8,7 +8,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from rustray._pickling.serialization import deserialize, serialize
+from rustray._pickling import deserialize, serialize
 from tests.support.tables import COLUMNS, contents, load
 
 

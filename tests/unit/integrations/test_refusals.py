@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from rustray._pickling.serialization import deserialize, serialize
+from rustray._pickling import deserialize, serialize
 from rustray.errors import DeserializationError, SerializationError, UnsupportedError
 from tests.support import in_own_process
 

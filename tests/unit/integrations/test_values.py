@@ -20,8 +20,8 @@ from dateutil import tz
 
 import rustray
 from rustray._cells.cell_client import cell_client
-from rustray._pickling.serialization import deserialize, serialize
-from rustray._runtime.client.session import current
+from rustray._client.session import current
+from rustray._pickling import deserialize, serialize
 from rustray.errors import SerializationError
 from tests.support import in_own_process, run_program
 from tests.support.ssh_server import session_over_ssh
@@ -151,7 +151,7 @@ def test_pint(send: Send) -> None:
     assert (back["length"] + 1 * units.m).to("m").magnitude[0] == pytest.approx(2.7)
     program = f"""
 import pint, sys
-from rustray._pickling.serialization import deserialize
+from rustray._pickling import deserialize
 length = deserialize({serialize(3 * units.smoot).pickle!r})
 assert abs((length + pint.Quantity(1, "m")).to("m").magnitude - 6.1) < 1e-9
 """
@@ -299,7 +299,7 @@ def test_a_subclass_of_a_widget_works_in_another_process(tmp_path: Path) -> None
     run_program(
         """
         import ipywidgets, pathlib
-        from rustray._pickling.serialization import deserialize
+        from rustray._pickling import deserialize
         slider = deserialize(pathlib.Path("class").read_bytes())(max=90)
         slider.value = 95
         assert (slider.value, slider.doubled) == (90, 180)

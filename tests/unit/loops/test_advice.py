@@ -19,7 +19,7 @@ from rustray._loops.kernel.notes.idle_cpus import IdleCpus
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Layout, Report, RunningElement
 from rustray._maps.state import MapState
-from rustray._pickling.serialization import serialize
+from rustray._pickling import serialize
 
 
 def notes_for(

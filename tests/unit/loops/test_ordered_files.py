@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from rustray._base.errors import LoopRefused, OptionError
+from rustray._fingerprints.files.observer import BatchFiles, Observer
 from rustray._loops.kernel.writes.file_order import OrderedFiles
 from rustray._loops.kernel.writes.ordered import Step
-from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
 from tests.support.loops_in_process import assert_like_plain
 
 

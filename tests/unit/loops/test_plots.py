@@ -13,14 +13,14 @@ import pytest
 
 from rustray._base.model.previews import Preview
 from rustray._base.model.runs import Run, RunDetails
+from rustray._dashboard.run_page import PageData, page_data
+from rustray._dashboard.runs import RunView
 from rustray._loops.worker.sampler import Sampler
 from rustray._maps.job.events import DeliverElements
 from rustray._maps.preview.card_part import _draw
 from rustray._maps.preview.collector import PreviewCollector
 from rustray._maps.preview.table import Table
 from rustray._maps.records import Chunk, Outcome, Piece
-from rustray._ui.dashboard.run_page import PageData, page_data
-from rustray._ui.dashboard.runs import RunView
 from tests.support.loops_in_process import LocalNotebook
 
 SETUP = """

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from rustray._loops.compiler.process_state import refuse_readers, sets_seed
-from rustray._pickling.serialization import setup_values
+from rustray._pickling import setup_values
 from rustray.errors import LoopRefused
 
 SETUP = """

@@ -9,12 +9,12 @@ import math
 import pytest
 
 from rustray._base.wire.messages.tasks import Printed
+from rustray._console.transcript import CLEAR, UPDATE
 from rustray._loops.kernel.output import foreground as loop_output
 from rustray._loops.kernel.output.reorder_buffer import ENTRY_BYTES, Entry, Position, ReorderBuffer
 from rustray._loops.kernel.output.transcript import LoopTranscript, Pace
 from rustray._maps.records import Layout
 from rustray._maps.state import MapState
-from rustray._runtime.console.transcript import CLEAR, UPDATE
 
 
 def entry(iteration: int, text: str, *, lines: int = 0, kind: str = "stdout") -> Entry:

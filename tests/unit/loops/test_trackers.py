@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 
 from rustray._base.errors import OptionError
-from rustray._runtime.fingerprints.files.element_files import is_of_user
+from rustray._fingerprints.files.element_files import is_of_user
 from tests.support.loops_in_process import LocalNotebook
 
 TRACKER = """

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from rustray._base.model.previews import Preview, Sample
+from rustray._console.bars import sentence_html
 from rustray._maps.input_names import name_of
 from rustray._maps.preview.cells import cell_of
 from rustray._maps.preview.columns import Column
 from rustray._maps.preview.table import Table
-from rustray._runtime.console.bars import sentence_html
 
 
 @pytest.mark.parametrize(

@@ -6,12 +6,12 @@ from rustray._base.errors import WorkerCrashedError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.launches import OUT_OF_MEMORY, TIME_LIMIT, Launch
+from rustray._client.records import LostWorker
 from rustray._maps.job import events
 from rustray._maps.job.core import MapCore
 from rustray._maps.job.lost_jobs import LostJobs
 from rustray._maps.plan import Plan
 from rustray._maps.records import Chunk
-from rustray._runtime.client.records import LostWorker
 
 
 def test_a_job_is_named_if_its_node_or_slurm_confirms_its_end() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from rustray._maps.records import Outcome
 from rustray._maps.worker.references import is_private
-from rustray._pickling.serialization import hooks, pickler
+from rustray._pickling import hooks, pickler
 from rustray._values.encoding import COPIED_BYTES, Item, decode, encode, encode_row, live_part, needs_cluster
 
 

@@ -19,6 +19,11 @@ import pytest
 import rustray
 from rustray._base.errors.error_packing import pack_error
 from rustray._base.model.options import TaskOptions
+from rustray._client.cancellation import Stopped
+from rustray._client.node_backend import NodeBackend
+from rustray._client.session import Session
+from rustray._fingerprints.values import needless
+from rustray._fingerprints.values.fingerprints import Fingerprint, Subject
 from rustray._loops.kernel.inputs import feeder as loop_feeder
 from rustray._loops.kernel.loop_run import LoopRun
 from rustray._maps import progress
@@ -38,11 +43,6 @@ from rustray._maps.saved.records import NewHashes, Saved
 from rustray._maps.state import MapState
 from rustray._maps.tracker import Conclusion
 from rustray._maps.worker.batch import FunctionCaller
-from rustray._runtime.client.cancellation import Stopped
-from rustray._runtime.client.node_backend import NodeBackend
-from rustray._runtime.client.session import Session
-from rustray._runtime.fingerprints.values import needless
-from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Subject
 from rustray.errors import ActorDiedError, OptionError, SessionError
 
 

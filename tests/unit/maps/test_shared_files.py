@@ -14,6 +14,8 @@ from typing import Any
 
 import pytest
 
+from rustray._fingerprints.files.events import observe_tables
+from rustray._fingerprints.files.observer import BatchFiles, Observer
 from rustray._maps.job import events
 from rustray._maps.job.core import MapCore, Phase
 from rustray._maps.job.shared_files import SharedFiles
@@ -21,8 +23,6 @@ from rustray._maps.kinds import MAP, MapKind
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.plan import Plan
 from rustray._maps.records import Chunk, Outcome, Piece, Status
-from rustray._runtime.fingerprints.files.events import observe_tables
-from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
 
 LOOP = LoopKind("for")
 SCRATCH = "write('in.txt'); read('in.txt')"

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
+from rustray._client import clock
+from rustray._fingerprints.values.fingerprints import Subject
 from rustray._maps.driver import shared_inputs
 from rustray._maps.driver.inputs import grid
-from rustray._runtime.client import clock
-from rustray._runtime.fingerprints.values.fingerprints import Subject
 
 PROGRAM = """
 import dataclasses, datetime, enum, functools, pathlib, re

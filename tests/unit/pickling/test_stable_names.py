@@ -20,7 +20,7 @@ import pytest
 import rustray
 from rustray import stable
 from rustray._integrations import numpy_memmap
-from rustray._pickling.serialization import serialize, serialize_code
+from rustray._pickling import serialize, serialize_code
 
 
 def everyday_values() -> list[object]:

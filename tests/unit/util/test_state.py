@@ -23,7 +23,7 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         query=lambda query: by_query[name_of(query)],
     )
     monkeypatch.setattr(
-        "rustray._runtime.client.session._current",
+        "rustray._client.session._current",
         SimpleNamespace(requests=requests, info={"namespace": "n"}, link=SimpleNamespace(lost_node="")),
     )
     return by_query
@@ -164,7 +164,7 @@ def test_finished_tasks_are_listed_newest_first() -> None:
 
 
 def test_lists_need_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rustray._runtime.client.session._current", None)
+    monkeypatch.setattr("rustray._client.session._current", None)
     for listed in (state.list_nodes, state.list_tasks, state.list_jobs, state.summarize_tasks):
         with pytest.raises(SessionError):
             listed()  # type: ignore[operator]

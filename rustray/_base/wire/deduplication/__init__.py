@@ -3,7 +3,7 @@
 A notebook sends nearly the same data again and again. Each cell pickles its variables anew, the results of a map return
 to the server as the input of the next cell, and "Run All" repeats the whole day. The upload of a home is slow.
 
-The simpler design compares whole buffers with the objects that are still stored (`client.repeated_parts`). It saves
+The simpler design compares whole buffers with the objects that are still stored (`_client.repeated_parts`). It saves
 memory, and we keep it for that. But it misses an array with one changed number, a dict of small arrays, a text column,
 and everything after a restart. Each of these would need a rule about its type.
 

@@ -13,7 +13,7 @@ from rustray._base.errors import RustRayError
 from rustray._base.model.options import TaskOptions
 from rustray._base.model.resources import CPU
 from rustray._base.wire.messages.queries import ListNodes
-from rustray._runtime.client.session import Session
+from rustray._client.session import Session
 
 MAX_INPUTS = 256
 """A longer loop does not wait for the list of nodes, because few clusters have two CPUs for each of its inputs."""

@@ -17,11 +17,11 @@ from collections.abc import Callable, Iterator, Mapping
 
 from rustray._base.text import short_duration
 from rustray._cells.code.assigned_names import top_level
+from rustray._console import cells
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.compiler.names import BetterName
 from rustray._loops.compiler.no_loop import library_loop
 from rustray._loops.compiler.sites import CellSites
-from rustray._runtime.console import cells
 
 SLOW_S = 5.0
 SAMPLE_S = 0.2

@@ -18,6 +18,9 @@ from rustray._base.text import counted, short_duration, state_and_time
 from rustray._base.text.hidden_names import with_user_names
 from rustray._cells.cell_client import known_clients
 from rustray._cells.nests.tracker import NestEnd
+from rustray._client.session import Session
+from rustray._console import cells
+from rustray._console.bars import sentence_html
 from rustray._integrations.ipykernel import is_console, is_restart, is_restarting
 from rustray._loops.kernel.notes.idle_cpus import GAIN
 from rustray._maps import progress
@@ -26,9 +29,6 @@ from rustray._maps.loops.kind import loop_of
 from rustray._maps.records import Origin, Status
 from rustray._maps.state import MapState
 from rustray._maps.tracker import failures_of
-from rustray._runtime.client.session import Session
-from rustray._runtime.console import cells
-from rustray._runtime.console.bars import sentence_html
 
 MANY_EXECUTIONS = 10
 MEASURED_S = 5.0

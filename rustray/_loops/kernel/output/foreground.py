@@ -21,13 +21,13 @@ from collections.abc import Iterator
 
 from rustray._base.text import counted
 from rustray._base.wire.messages.tasks import IterationsEnded, IterationsRestarted, Notice, Printed
+from rustray._console import cells, output
+from rustray._console.transcript import REPORT_S, STREAMS, Shown, join_streams
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.kernel.output.reorder_buffer import MAX_WAITING_BYTES, Entry, Position, ReorderBuffer
 from rustray._loops.kernel.output.transcript import LoopTranscript, Pace, as_messages
 from rustray._maps.records import Status
 from rustray._maps.state import MapState
-from rustray._runtime.console import cells, output
-from rustray._runtime.console.transcript import REPORT_S, STREAMS, Shown, join_streams
 
 LONG_WAIT_S = 10.0
 """The card reports output that has waited for this long."""

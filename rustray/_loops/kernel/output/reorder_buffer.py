@@ -12,7 +12,7 @@ from collections import OrderedDict
 from typing import NamedTuple
 
 from rustray._base.wire.messages.tasks import Printed
-from rustray._runtime.console.transcript import CLEAR, STREAMS, UNENDED, UPDATE
+from rustray._console.transcript import CLEAR, STREAMS, UNENDED, UPDATE
 
 MAX_WAITING_BYTES = 256 << 20
 ENTRY_BYTES = 1000

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rustray._runtime.console.bars import BAR_SEPARATOR
-from rustray._runtime.console.transcript import STREAMS, UNENDED, OutputLimit, OutputSource, Shown, Transcript
+from rustray._console.bars import BAR_SEPARATOR
+from rustray._console.transcript import STREAMS, UNENDED, OutputLimit, OutputSource, Shown, Transcript
 
 MESSAGES_PER_S = 600
 BYTES_PER_S = 600_000

@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import PurePath
 
-from rustray._runtime.fingerprints.files.element_files import short_path, size_of
+from rustray._fingerprints.files.element_files import short_path, size_of
 from rustray._storage.durable.runs import AppendedRows
 
 

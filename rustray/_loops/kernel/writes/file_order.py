@@ -13,12 +13,12 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 
+from rustray._fingerprints.files.element_files import is_of_user
+from rustray._fingerprints.files.observer import BatchFiles, Observer
+from rustray._fingerprints.files.stamps import FOLDER, WRITES, Paths, Stamps, Use
 from rustray._loops.kernel.writes.ordered import Step
 from rustray._loops.worker.file_order import LaterUses, OpenFiles, open_outputs, position_in
 from rustray._maps.loops.rules import Rule
-from rustray._runtime.fingerprints.files.element_files import is_of_user
-from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
-from rustray._runtime.fingerprints.files.stamps import FOLDER, WRITES, Paths, Stamps, Use
 
 _READS = frozenset({Use.READ, Use.PASSED, Use.UPDATED})
 

@@ -15,13 +15,13 @@ from rustray._base.text import quoted
 from rustray._cells.kernel.arrival import load_bundle
 from rustray._cells.kernel.waiting import LoopVariables, waiting_table
 from rustray._cells.variables.records import Reason, WaitingSummary
+from rustray._fingerprints.values.comparison import listed
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.compiler.scope import UNKNOWN
 from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
 from rustray._loops.kernel.writes.replay import Replay
 from rustray._loops.kernel.writes.second_run import file_of, is_result
 from rustray._loops.worker.lastprivate import LastPrivate
-from rustray._runtime.fingerprints.values.comparison import listed
 
 
 def _unwritten(plan: LoopPlan, kept: Collection[str]) -> set[str]:

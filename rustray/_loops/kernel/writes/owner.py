@@ -19,6 +19,7 @@ from rustray._base.text import counted, quoted
 from rustray._cells.kernel.replays import is_complete
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.map_owner import saved_runs_of
+from rustray._client.session import current_or_none
 from rustray._loops.kernel.writes.appended_files import AppendedFiles
 from rustray._loops.kernel.writes.phases import Event, Phase
 from rustray._loops.kernel.writes.replay import EarlierRun, Replay, RunWrites, rows_of
@@ -27,7 +28,6 @@ from rustray._maps.loops.kind import LARGE_LOOP_BYTES, loop_of
 from rustray._maps.records import Refusal, Status
 from rustray._maps.state import MISSING, MapState
 from rustray._maps.tracker import Conclusion
-from rustray._runtime.client.session import current_or_none
 from rustray._storage.durable.runs import save_written
 
 PORTION_S = 0.2

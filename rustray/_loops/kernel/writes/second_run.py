@@ -15,11 +15,11 @@ from collections.abc import Iterable, Mapping
 from types import FunctionType, ModuleType
 from typing import Any
 
+from rustray._fingerprints.files.element_files import has_written_file
 from rustray._loops.compiler.drawing import is_figure_part
 from rustray._loops.kernel.writes.unaliased import is_memory_map, is_progress_bar
 from rustray._loops.worker.file_order import position_in
 from rustray._maps.state import MISSING, MapState
-from rustray._runtime.fingerprints.files.element_files import has_written_file
 from rustray._values.overlaps import can_collect
 from rustray._values.parts import is_mutable
 

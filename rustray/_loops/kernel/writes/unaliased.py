@@ -28,8 +28,8 @@ from rustray._loops.compiler.syntax import (
     with_single_targets,
     writes_in,
 )
-from rustray._pickling.serialization.changes import is_constant
-from rustray._pickling.serialization.hooks import NUMPY_NUMBERS
+from rustray._pickling.changes import is_constant
+from rustray._pickling.hooks import NUMPY_NUMBERS
 
 MAX_DEPTH = 4
 _FACTORIES = None, int, float, list, dict, set

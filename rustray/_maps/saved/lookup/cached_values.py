@@ -8,6 +8,16 @@ from __future__ import annotations
 from collections import Counter
 from hashlib import sha256
 
+from rustray._fingerprints.files.verdicts import SAME, State, Verdict
+from rustray._fingerprints.values.comparison import (
+    differences,
+    differing,
+    differs_only_inside,
+    fewest_names,
+    listed,
+)
+from rustray._fingerprints.values.fingerprints import IGNORE_PART, KEY_BYTES, Key
+from rustray._fingerprints.values.ignoring import changes_to_itself
 from rustray._maps.random_numbers import OTHER_STREAMS
 from rustray._maps.saved.entries import MapCache, SavedElement
 from rustray._maps.saved.lookup.describer import ChunkInputs
@@ -15,16 +25,6 @@ from rustray._maps.saved.lookup.lookup import Lookup
 from rustray._maps.saved.manifests import Manifests
 from rustray._maps.saved.writing.cache import NOT_SAVED
 from rustray._maps.saved.writing.segments import addresses_of
-from rustray._runtime.fingerprints.files.verdicts import SAME, State, Verdict
-from rustray._runtime.fingerprints.values.comparison import (
-    differences,
-    differing,
-    differs_only_inside,
-    fewest_names,
-    listed,
-)
-from rustray._runtime.fingerprints.values.fingerprints import IGNORE_PART, KEY_BYTES, Key
-from rustray._runtime.fingerprints.values.ignoring import changes_to_itself
 from rustray._storage.durable.access import in_store
 
 

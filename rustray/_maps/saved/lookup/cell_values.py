@@ -17,6 +17,9 @@ from hashlib import sha256
 from typing import Any
 
 from rustray._base.text import clock, short_duration
+from rustray._client.session import Session
+from rustray._fingerprints.files.verdicts import SAME, Verdict
+from rustray._fingerprints.values.fingerprints import KEY_BYTES, Key
 from rustray._maps.driver.inputs import InputChunk, Inputs
 from rustray._maps.driver.spec import RunSpec
 from rustray._maps.records import Chunk, Origin, Outcome, Piece
@@ -27,9 +30,6 @@ from rustray._maps.saved.lookup.map_values import UNSEEN, SavedMapValues
 from rustray._maps.saved.records import HitNote, Identity
 from rustray._maps.saved.writing.cache import noting
 from rustray._maps.saved.writing.cell_results import CellHit, CellSummary
-from rustray._runtime.client.session import Session
-from rustray._runtime.fingerprints.files.verdicts import SAME, Verdict
-from rustray._runtime.fingerprints.values.fingerprints import KEY_BYTES, Key
 from rustray._storage.durable.access import in_store
 
 

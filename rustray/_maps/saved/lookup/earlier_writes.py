@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from rustray._fingerprints.files.element_files import size_of
 from rustray._maps.saved.records import PlannedWrites
-from rustray._runtime.fingerprints.files.element_files import size_of
 from rustray._storage.durable.runs import AppendedRows, Written
 
 WRITES_AGAIN = ' "force" writes the finished rows again, as a new run does. So remove these rows first.'

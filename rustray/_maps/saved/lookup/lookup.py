@@ -8,17 +8,17 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from rustray._base.model.options import TaskOptions
+from rustray._fingerprints.files.run_files import Look
+from rustray._fingerprints.files.stamps import Paths
+from rustray._fingerprints.files.verdicts import Evidence, Verdict
+from rustray._fingerprints.values.fingerprints import Fingerprint, Key, Subject
+from rustray._fingerprints.values.ignoring import option_text
+from rustray._fingerprints.values.texts import each_string
 from rustray._maps.random_numbers import Splitter
 from rustray._maps.saved.entries import SavedElement
 from rustray._maps.saved.manifests import Manifests
 from rustray._maps.saved.writing.file_access import FileAccess
 from rustray._maps.state import MapState
-from rustray._runtime.fingerprints.files.run_files import Look
-from rustray._runtime.fingerprints.files.stamps import Paths
-from rustray._runtime.fingerprints.files.verdicts import Evidence, Verdict
-from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Key, Subject
-from rustray._runtime.fingerprints.values.ignoring import option_text
-from rustray._runtime.fingerprints.values.texts import each_string
 from rustray._storage.durable.access import StoreAccess
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 
 from rustray._base.text import counted
+from rustray._client.program_identity import this_program
+from rustray._client.session import Session
 from rustray._maps.records import Origin, ResumeHint, Status
 from rustray._maps.saved.lookup.earlier_values import UNKNOWN_NOTEBOOK
 from rustray._maps.saved.lookup.lookup import Lookup
@@ -12,8 +14,6 @@ from rustray._maps.saved.records import Saved
 from rustray._maps.saved.writing.repairs import Attempt, can_be_repair
 from rustray._maps.saved.writing.segments import saved_addresses
 from rustray._maps.state import MapState
-from rustray._runtime.client.program_identity import this_program
-from rustray._runtime.client.session import Session
 from rustray._storage.durable.runs import RunStore
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from rustray._base.text import clock, counted
-from rustray._runtime.fingerprints.values.comparison import listed
+from rustray._fingerprints.values.comparison import listed
 
 
 @dataclass

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from rustray._fingerprints.files.observer import FileReport
+from rustray._fingerprints.files.stamps import WRITES
 from rustray._maps.records import Outcome
-from rustray._runtime.fingerprints.files.observer import FileReport
-from rustray._runtime.fingerprints.files.stamps import WRITES
 
 BYTES_PER_S = 50e6
 """A saved value is checksummed, written and synced. Resume then reads it, and saves it again."""

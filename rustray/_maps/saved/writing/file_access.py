@@ -8,17 +8,17 @@ from __future__ import annotations
 import functools
 from typing import Any
 
+from rustray._api import core
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages.tasks import FileScope
-from rustray._pickling.serialization import serialize_code
-from rustray._runtime.api import core
-from rustray._runtime.client.objects import ObjectRef, dismiss_error
-from rustray._runtime.client.process_context import Changes
-from rustray._runtime.client.scheduling_classes import ClassEnvironment, scheduling_class
-from rustray._runtime.client.session import Session
-from rustray._runtime.client.tasks import TaskTemplate
-from rustray._runtime.fingerprints.files.run_files import Look
-from rustray._runtime.fingerprints.files.stamps import Paths
+from rustray._client.objects import ObjectRef, dismiss_error
+from rustray._client.process_context import Changes
+from rustray._client.scheduling_classes import ClassEnvironment, scheduling_class
+from rustray._client.session import Session
+from rustray._client.tasks import TaskTemplate
+from rustray._fingerprints.files.run_files import Look
+from rustray._fingerprints.files.stamps import Paths
+from rustray._pickling import serialize_code
 
 
 def works_in_copy(session: Session, options: TaskOptions) -> bool:

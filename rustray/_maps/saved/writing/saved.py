@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from rustray._fingerprints.files.observer import FileReport
+from rustray._fingerprints.files.run_files import Element
+from rustray._fingerprints.files.verdicts import Evidence
+from rustray._fingerprints.values.fingerprints import Key
 from rustray._maps.records import Piece
-from rustray._runtime.fingerprints.files.observer import FileReport
-from rustray._runtime.fingerprints.files.run_files import Element
-from rustray._runtime.fingerprints.files.verdicts import Evidence
-from rustray._runtime.fingerprints.values.fingerprints import Key
 from rustray._values.encoding import Item
 
 

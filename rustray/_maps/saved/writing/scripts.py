@@ -19,8 +19,8 @@ import threading
 import time
 
 from rustray._base.system.modules import imported
-from rustray._runtime.client.program_identity import PROCESS_ID
-from rustray._runtime.client.session import current_or_none
+from rustray._client.program_identity import PROCESS_ID
+from rustray._client.session import current_or_none
 from rustray._storage.durable.holds import own_hold
 from rustray._storage.durable.runs import SILENT_S, RunFolder, StoredRun
 

@@ -10,12 +10,12 @@ import time
 from typing import Any
 
 from rustray._base.errors import RustRayError
+from rustray._client.clock import SLOW_SHARE
+from rustray._fingerprints.files.run_files import RunFiles, Steps
+from rustray._fingerprints.files.verdicts import Evidence
 from rustray._maps.saved.manifests import Manifests
 from rustray._maps.saved.writing.file_access import FileAccess
 from rustray._maps.saved.writing.saved import Finished, Stamped
-from rustray._runtime.client.clock import SLOW_SHARE
-from rustray._runtime.fingerprints.files.run_files import RunFiles, Steps
-from rustray._runtime.fingerprints.files.verdicts import Evidence
 
 LAST_LOOK_S = 60.0
 """At its end, a map waits this long for a task that scans files. Then it saves the remaining values as doubtful."""

@@ -14,10 +14,10 @@ from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.histogram import SECONDS
 from rustray._base.metrics.task_events import BUDGET, FinishedTask, RunningTask
 from rustray._base.wire.messages.client_node import TasksOwned, TasksRan
+from rustray._client.records import Running, TaskMetrics
 from rustray._cluster.node.metrics import HELD, MetricsCollector
 from rustray._cluster.node.monitor import Rates
-from rustray._runtime.client.records import Running, TaskMetrics
-from rustray._runtime.worker.metrics import EVENTS, FUNCTIONS, LONG_S, RunMetrics
+from rustray._worker.metrics import EVENTS, FUNCTIONS, LONG_S, RunMetrics
 from tests.support.metrics import owned, ran
 
 # -- rates

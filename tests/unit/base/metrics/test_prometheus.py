@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from rustray._base.metrics.functions import FUNCTIONS, OTHER, Functions
-from rustray._ui.dashboard import prometheus
-from rustray._ui.dashboard.prometheus import METRICS
+from rustray._dashboard import prometheus
+from rustray._dashboard.prometheus import METRICS
 from tests.support.metrics import owned, ran
 from tests.support.queries import name_of
 

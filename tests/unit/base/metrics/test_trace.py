@@ -5,9 +5,9 @@ from itertools import pairwise
 from pathlib import Path
 from random import Random
 
+from rustray._api.status import task_events, write
 from rustray._base.metrics.task_events import THREADS, FinishedTask, chrome_trace
 from rustray._base.wire.messages.queries import ListTaskEvents
-from rustray._runtime.api.status import task_events, write
 
 EVENTS = [
     FinishedTask(10.0, 0.5, "n1", 7, "f", "ok", "aa"),

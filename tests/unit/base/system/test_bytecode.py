@@ -15,7 +15,7 @@ import pytest
 
 from rustray._base.system import bytecode
 from rustray._integrations.cloudpickle import identity_of
-from rustray._pickling.serialization import deserialize, serialize
+from rustray._pickling import deserialize, serialize
 
 
 def all_code(code: types.CodeType) -> Iterator[types.CodeType]:

@@ -244,8 +244,8 @@ def test_process_with_too_many_open_files_receives_a_typed_error(pair: Pair) -> 
 
 WITHOUT_DESCRIPTORS = """
 import os, resource, socket
-from rustray._runtime.client.node_backend import NodeBackend
-from rustray._runtime.client.session import Session
+from rustray._client.node_backend import NodeBackend
+from rustray._client.session import Session
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages.client_node import NewLease
 from rustray._base.wire.messages.directions import ClientToNode

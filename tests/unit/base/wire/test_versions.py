@@ -14,14 +14,14 @@ from rustray._base.wire import builds
 from rustray._base.wire.builds import BUILD, PYTHON, VERSIONS, version_mismatch
 from rustray._base.wire.messages.client_node import Hello
 from rustray._base.wire.messages.node_head import Join, JoinRefused, NodeReport
+from rustray._client.node_backend import NodeBackend
+from rustray._client.session import Session
 from rustray._cluster.consensus.membership import MEMBER, HelloRefused, Membership
 from rustray._cluster.head.commits import LocalLog
 from rustray._cluster.head.connections import NodeConnections
 from rustray._cluster.node.agent import NodeAgent
 from rustray._cluster.node.server import NodeProcess
-from rustray._runtime.client.node_backend import NodeBackend
-from rustray._runtime.client.session import Session
-from rustray._ui.notebook.line_commands import connect as notebook_connect
+from rustray._magics.commands import connect as notebook_connect
 from rustray.errors import ClusterStartError, VersionMismatchError
 from tests.support import NEVER_S
 from tests.support.agent import agent, head  # noqa: F401  fixtures
@@ -155,7 +155,7 @@ def test_kernel_with_another_python_gets_the_option_new(monkeypatch: pytest.Monk
     def refuse(*_args: object, **_options: object) -> None:
         raise VersionMismatchError(version_mismatch(OTHER_PYTHON, "program"))
 
-    monkeypatch.setattr("rustray._ui.notebook.line_commands.connect.is_initialized", lambda: False)
+    monkeypatch.setattr("rustray._magics.commands.connect.is_initialized", lambda: False)
     monkeypatch.setattr(notebook_connect, "_connect", refuse)
     with pytest.raises(VersionMismatchError, match="Python 3.99.*%rustray init --new"):
         notebook_connect.init("work")

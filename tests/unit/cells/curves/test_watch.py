@@ -15,7 +15,7 @@ from rustray._base.model.previews import MAX_CURVES
 from rustray._base.wire.messages.tasks import Curves
 from rustray._cells.curves.points import BUCKETS
 from rustray._cells.curves.watch import NUMBERS_PER_SCAN, CurveWatch
-from rustray._runtime.worker.stacks import stack_of
+from rustray._worker.stacks import stack_of
 
 
 def watched(source: str, **variables: Any) -> Curves:

@@ -18,8 +18,8 @@ from rustray._base.text.command_line import parse_line
 from rustray._cluster.deploy.ssh import bootstrap, login, packages
 from rustray._cluster.deploy.ssh.login import clean_server
 from rustray._cluster.deploy.ssh.target import SshTarget
-from rustray._ui.notebook.line_commands.line_magic import RUSTRAY
-from rustray._ui.notebook.line_commands.ssh import with_options
+from rustray._magics.commands.line_magic import RUSTRAY
+from rustray._magics.commands.ssh import with_options
 from rustray.errors import AuthenticationError, ClusterStartError, OptionError
 from tests.support import ROOT
 

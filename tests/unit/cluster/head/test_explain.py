@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
+from rustray._api.explanation import Explanation
 from rustray._base.errors import OptionError, SessionError, error_packing
 from rustray._base.model import ids
 from rustray._base.wire.messages import client_node
 from rustray._base.wire.messages.queries import CompleteDescription, ExplainTask
 from rustray._cluster.head.commits import Responder
 from rustray._cluster.head.queries import OWNER_ANSWERS_S
-from rustray._runtime.api.explanation import Explanation
 from tests.support.explained_facts import (
     KEY,
     ON_WORKER,

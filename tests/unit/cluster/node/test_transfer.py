@@ -19,10 +19,10 @@ from rustray._base.system import mappings
 from rustray._base.wire.messages import Dispatcher, Message, client_node
 from rustray._base.wire.messages.node_node import ObjectChunk
 from rustray._base.wire.messages.specs import Location
+from rustray._client.records import ERROR, VALUE
 from rustray._cluster.node import transfer
 from rustray._cluster.node.object_store import StoreService
 from rustray._cluster.node.transfer import CHUNK_BYTES, ObjectSender, Puller
-from rustray._runtime.client.records import ERROR, VALUE
 from rustray._storage.store import shared_memory
 from rustray._storage.store.records import DropSegment
 from rustray._storage.store.shared_memory import SegmentFile, create_segment

@@ -6,9 +6,9 @@ from itertools import product
 
 import pytest
 
+from rustray._fingerprints.files.appended import lost_rows
+from rustray._fingerprints.files.stamps import IGNORED, Use
 from rustray._maps.saved.writing.repairs import Attempt, can_be_repair
-from rustray._runtime.fingerprints.files.appended import lost_rows
-from rustray._runtime.fingerprints.files.stamps import IGNORED, Use
 from tests.support import ROOT
 
 EITHER = [False, True]

@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from rustray._base.errors import SessionError
+from rustray._fingerprints.files.observer import FileReport
+from rustray._fingerprints.files.run_files import RunFiles
+from rustray._fingerprints.files.stamps import Paths, Use
+from rustray._fingerprints.files.verdicts import State
+from rustray._fingerprints.values.fingerprints import Key
 from rustray._maps.records import Outcome, Piece
 from rustray._maps.saved.manifests import Manifests
 from rustray._maps.saved.writing.file_access import LocalAccess
 from rustray._maps.saved.writing.saved import Finished
 from rustray._maps.saved.writing.stamping import Stamper
-from rustray._runtime.fingerprints.files.observer import FileReport
-from rustray._runtime.fingerprints.files.run_files import RunFiles
-from rustray._runtime.fingerprints.files.stamps import Paths, Use
-from rustray._runtime.fingerprints.files.verdicts import State
-from rustray._runtime.fingerprints.values.fingerprints import Key
 
 
 class SlowAccess(LocalAccess):

@@ -1,0 +1,52 @@
+"""The end of a caller: its calls of lasting actors leave this process first. See `actors.ActorChannel`."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from rustray._base.errors import SessionError
+from rustray._base.model.ids import node_of
+from rustray._base.text import counted
+from rustray._base.wire.messages.queries import CopyToNodes
+from rustray._client.records import BLOCK, SENT, WAITING, Task
+
+if TYPE_CHECKING:
+    from rustray._client.session import Session
+
+
+def deliver_calls(session: Session, timeout: float) -> None:
+    """Wait until lasting actors have the calls of this process. Name the calls that will not run."""
+    deadline = time.monotonic() + timeout
+    with session.objects.lock:
+        calls = [task for channel in session.actors.send_lasting() for task in channel.unfinished()]
+        lost = [task for task in calls if task.state is WAITING]
+        for task in lost:  # the later calls run, as after an argument that has failed
+            session.tasks.cancel(task, force=False, recursive=False)
+    with contextlib.suppress(KeyboardInterrupt, SessionError):
+        while time.monotonic() < deadline and _unsent(session):
+            time.sleep(0.01)  # the background thread connects and sends in the meantime
+        if session.info.get("on_gateway"):  # its store ends with this program
+            for oid in {entry.id for task in calls for entry in task.pins if entry.state == BLOCK}:
+                copy = CopyToNodes(oid, [node_of(session.client)], 2, [], keep=False)
+                session.requests.query_until_answered(copy)
+    lost += _unsent(session)
+    for name, count in Counter(task.target.name_of(task) for task in lost).items():
+        print(
+            f"rustray: {counted(count, 'call')} of {name}() could not be delivered, because the actor or an argument "
+            "was not ready when this program ended. Wait for such calls with rustray.get.",
+            file=sys.stderr,
+        )
+
+
+def _unsent(session: Session) -> list[Task]:
+    with session.objects.lock:
+        return [
+            task
+            for channel in session.actors.send_lasting()
+            for task in channel.unfinished()
+            if task.state < SENT or channel.has_backlog
+        ]

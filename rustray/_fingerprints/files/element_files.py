@@ -1,0 +1,391 @@
+"""Records what one element of a map does with files, as a stamp (a file signature) for each use of a path.
+
+1. An input gets its stamp before it is opened. If the file changes while the element runs, the stamp is outdated, and
+   the next map computes the element again.
+2. An output gets its stamp after the element. So the element runs again if the user deletes or edits its output.
+3. A temporary file, which the element creates and removes, does not count.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import posix
+import re
+import stat
+import time
+from collections.abc import Collection
+from enum import Enum, auto
+from typing import NamedTuple
+
+from rustray._fingerprints.files.appended import NO_ROWS, is_disposable
+from rustray._fingerprints.files.names import is_pattern
+from rustray._fingerprints.files.stamps import (
+    FINE_TICK_S,
+    FOLDER,
+    IGNORED,
+    MATCHING,
+    MISSING,
+    UNKNOWN,
+    WRITES,
+    Entry,
+    Paths,
+    Stamps,
+    Use,
+    parent,
+)
+from rustray._integrations.sqlite import Action, Table
+
+_OF_TOOL = re.compile(
+    r"(^|/)(\.\w|__pycache__/|joblib/|Library/Caches/|torchinductor_|(models|datasets)--"
+    r"|wandb/(debug[\w-]*\.log|latest-run)$)|\.lock$"
+)
+"""Matches hidden files, the caches of libraries, locks, and the links of W&B to its newest run."""
+_COMPARED_BYTES = 25 << 20
+
+
+def is_of_user(path: str) -> bool:
+    """Return whether the checks of a run cover a file. Tools expect several processes in their own folders."""
+    return not _OF_TOOL.search(path)
+
+
+def short_path(given: str | os.PathLike[str]) -> str:
+    """Return a path of the user in the form that stamps have."""
+    return Paths(is_remote=True).short(os.path.abspath(os.path.expanduser(given)))
+
+
+def size_of(path: str) -> int:
+    """Return 0 for anything but a regular file."""
+    try:
+        status = posix.stat(path)
+    except OSError:
+        return 0
+    return status.st_size if stat.S_ISREG(status.st_mode) else 0
+
+
+def is_among(path: str, places: Collection[str]) -> bool:
+    """Return whether a path is one of these files, or is inside one of these folders."""
+    return any(place == "." or f"{path}/".startswith(f"{place}/") for place in places)
+
+
+def has_written_file(stamps: Stamps) -> bool:
+    return any(
+        use in WRITES and stamp != FOLDER and is_of_user(path) for (use, path), stamp in stamps.items()
+    )
+
+
+class Write(Enum):
+    """How an element has written a file. Stamps show only the state that it has left."""
+
+    REPLACED = auto()
+    BEFORE_PROGRAM = auto()
+    """It has replaced the file, and then started a program. A solver may read an input file with a fixed name."""
+    READ_BACK = auto()
+    """It or its program has written the file, and it has then read the file or passed it on."""
+    APPENDED = auto()
+    """It has only appended. This also stands for a write of compiled code or of a program, whose kind is unknown."""
+    EDITED = auto()
+    """It has written the file after it had read it."""
+    FILLED = auto()
+    """It has found the file missing and made it, as for a download. Several workers may do so."""
+
+
+class FileWrites(NamedTuple):
+    """The writes of one element, without logs and the files that are made for several writers.
+
+    Attributes
+    ----------
+    files
+        For each path, the kind of the write, and the stamp of the version that the element has seen before it, if any.
+    tables
+        Its writes into the tables of SQLite files.
+    """
+
+    files: dict[str, tuple[Write, bytes | None]]
+    tables: Collection[tuple[Action, Table]] = ()
+
+
+class ElementFiles:
+    """The files that one element has used so far. `since` is the time at which the worker has begun the map.
+
+    Attributes
+    ----------
+    created
+        The written paths that did not exist before.
+    read_bytes
+        The size of the files that Python has opened for reading.
+    """
+
+    def __init__(self, paths: Paths, since: float) -> None:
+        self._paths = paths
+        self._since = since
+        self._inputs: Stamps = {}
+        self._outputs: dict[str, Use] = {}
+        self._sizes_of_logs: dict[str, int] = {}
+        self._removed: set[str] = set()
+        self._of_log_handlers: set[str] = set()
+        self._truncated: set[str] = set()
+        self._appended: set[str] = set()
+        self._read_back: set[str] = set()
+        self._before_program: set[str] = set()
+        self._program_at = math.inf
+        self._updated: dict[str, bytes] = {}  # the stamp before the first opening with a mode such as "r+"
+        self._of_rivals: dict[
+            str, bytes
+        ] = {}  # the content that another worker has given a file that was missing
+        self._shared: set[str] = set()
+        self._tables: set[tuple[Action, Table]] = set()
+        self.created: set[str] = set()
+        self.read_bytes = 0
+
+    @property
+    def has_program(self) -> bool:
+        """Whether the element has started another program, whose use of files Python cannot observe."""
+        return self._program_at < math.inf
+
+    def start_program(self) -> None:
+        self._program_at = min(self._program_at, time.time())
+        self._before_program |= self._truncated
+
+    def add(self, use: Use, name: str) -> Stamps:
+        """Record a use before it happens. Return the stamp if it is an input."""
+        name, separator, expression = name.partition(MATCHING)
+        path = self._paths.short(name) + separator + expression
+        if use is Use.APPENDED and path in self._removed:  # it builds its output piece by piece
+            use = Use.WRITTEN
+        if use is Use.WRITTEN:
+            self._truncated.add(path)
+        elif use in (Use.READ, Use.PASSED) and path in self._truncated and not os.path.isdir(name):
+            self._read_back.add(path)
+        if use in WRITES:
+            self._add_output(use, path)
+            return {}
+        if use is Use.PASSED and is_pattern(path):
+            use = Use.TREE
+        entry = use, path
+        if entry not in self._inputs:
+            if use is not Use.LISTED and self._outputs.get(path) is Use.WRITTEN:
+                return {}
+            self._inputs[entry] = self._stamp_input(entry)
+        return {entry: self._inputs[entry]}
+
+    def _stamp_input(self, entry: Entry) -> bytes:
+        """Return the stamp of an input. If the file has only just changed, wait until a new write would be visible."""
+        stamp = self._paths.stamp(entry)
+        if entry[0] is Use.READ:
+            self.read_bytes += stamp.size
+            # Only its time shows that a program has written a file with a fixed name.
+            is_new = self._program_at - FINE_TICK_S <= stamp.changed <= time.time()
+            if is_new and stamp.value != self._inputs.get((Use.STAT, entry[1])):
+                self._read_back.add(entry[1])
+        # Two writes within one tick of the clock get the same time.
+        left = stamp.changed + FINE_TICK_S - time.time()
+        # The time of the file is in the future, or its clock is too coarse to wait for.
+        if left > FINE_TICK_S:
+            return UNKNOWN
+        # Do not wait for a file that has changed during the map: if each element writes it, each element would wait.
+        if left > 0 and stamp.changed <= self._since:
+            time.sleep(left)
+        return stamp.value
+
+    def _add_output(self, use: Use, path: str) -> None:
+        if not posix.access(self._paths.whole(path), os.F_OK):
+            self.created.add(path)
+        elif path not in self._outputs and self._was_missing(path):
+            self._of_rivals[path] = self._content(path)
+        if use is Use.UPDATED and path not in self._outputs:
+            self._updated[path] = self._paths.stamp((Use.STAT, path)).value
+        if self._outputs.get(path, Use.APPENDED) is Use.APPENDED:
+            self._outputs[path] = use
+        if use is Use.APPENDED:
+            self._sizes_of_logs.setdefault(path, self._size(path))
+
+    def mark_as_log(self, name: str) -> None:
+        """Record that the lines which are appended to this file are not results."""
+        self._of_log_handlers.add(self._paths.short(name))
+
+    def mark_as_appended(self, name: str) -> bool:
+        """Record the mode "a" or "a+", because the `Use` of "a+" does not show it. Return whether these are rows."""
+        path = self._paths.short(name)
+        self._appended.add(path)
+        is_own = path in self._truncated or path in self._removed  # a second run would begin it anew
+        return is_of_user(path) and not (is_own or path.endswith(".log"))
+
+    def mark_as_database(self, name: str) -> None:
+        self._shared.add(self._paths.short(name))
+
+    def mark_as_mapped(self, descriptor: int) -> None:
+        """Record a memory map. The map of an existing file is meant to be shared."""
+        for path in list(self._updated):
+            if os.path.samestat(posix.stat(self._paths.whole(path)), posix.fstat(descriptor)):
+                self._shared.add(path)
+
+    def add_table(self, action: Action, table: Table) -> Table | None:
+        """Return the table with its short path, if it is the user's."""
+        table = table._replace(file=self._paths.short(table.file))
+        self._shared.add(table.file)
+        if not is_of_user(table.file):
+            return None
+        self._tables.add((action, table))
+        return table
+
+    def writes(self, stamps: Stamps) -> FileWrites | None:
+        """Return None if the finished element has only read files."""
+        # Only the stamps have the writes of compiled code. But they lack the files that were removed again.
+        left = {path: stamp for (use, path), stamp in stamps.items() if use in WRITES}
+        files = {}
+        for path in {*left, *self._outputs.copy(), *self._read_back} - self._of_log_handlers - self._shared:
+            is_read = path in self._read_back or (Use.READ, path) in self._inputs
+            is_log = path.endswith(".log") and not is_read
+            # Each iteration may touch the same empty file.
+            is_empty = path in left and not (is_read or self._size(path))
+            if is_of_user(path) and not (is_log or is_empty or left.get(path) in (FOLDER, IGNORED)):
+                files[path] = self._write_of(path)
+        return FileWrites(files, self._tables.copy()) if files or self._tables else None
+
+    def _write_of(self, path: str) -> tuple[Write, bytes | None]:
+        is_by_python = path in self._outputs
+        if path in self._appended and path not in self._truncated:
+            return Write.APPENDED, None
+        if self._was_missing(path) and path not in self._removed:
+            is_fill = path in self._read_back or (
+                path not in self._appended and self._agrees_with_rival(path)
+            )
+            return Write.FILLED if is_fill else Write.EDITED, MISSING
+        if path in self._read_back:
+            return Write.READ_BACK, None
+        if is_by_python and (seen := self._inputs.get((Use.READ, path)) or self._updated.get(path)):
+            return Write.EDITED, seen
+        if path in self._before_program:
+            return Write.BEFORE_PROGRAM, None
+        return Write.REPLACED if is_by_python else Write.APPENDED, None
+
+    def _was_missing(self, path: str) -> bool:
+        return MISSING in (self._inputs.get((Use.STAT, path)), self._inputs.get((Use.READ, path)))
+
+    def _agrees_with_rival(self, path: str) -> bool:
+        """A download has the same content in each worker, but a table of results has not. Each may be incomplete."""
+        if path not in self._of_rivals:
+            return True
+        own, other = self._content(path), self._of_rivals[path]
+        return own.startswith(other) or other.startswith(own)
+
+    def _content(self, path: str) -> bytes:
+        if self._size(path):
+            with contextlib.suppress(OSError), open(self._paths.whole(path), "rb") as file:
+                return file.read(_COMPARED_BYTES)
+        return b""
+
+    def remove(self, name: str) -> None:
+        """Record that a file is about to be removed. An input then becomes an output of the element."""
+        path = self._paths.short(name)
+        self._removed.add(path)
+        if any((use, path) in self._inputs for use in (Use.READ, Use.STAT, Use.PASSED)):
+            self._add_output(Use.WRITTEN, path)
+
+    def rename(self, source: str, target: str) -> None:
+        """Record a rename. Programs often write a temporary file or folder, and then give it its final name."""
+        self.remove(source)
+        self.add(Use.WRITTEN, target)
+        if os.path.isdir(source):
+            prefix = self._paths.short(source) + "/"
+            for path in list(self._outputs):
+                if path.startswith(prefix):
+                    self.add(Use.WRITTEN, os.path.join(target, path.removeprefix(prefix)))
+
+    def include(self, stamps: Stamps) -> None:
+        """Add the files of an element of an inner map."""
+        for (use, path), stamp in stamps.items():
+            if use in WRITES:
+                self._add_output(use, path)
+                if stamp == NO_ROWS:
+                    self.mark_as_log(path)
+                elif use is Use.UPDATED:  # it may be a database
+                    self._shared.add(path)
+            elif path not in self._outputs:
+                self._inputs.setdefault((use, path), stamp)
+
+    def outputs(self) -> list[str]:
+        """Return the absolute paths that Python has opened for writing."""
+        return list(map(self._paths.whole, self._outputs.copy()))
+
+    def written_bytes(self) -> int:
+        """Return the size of the files that Python has opened for writing them anew."""
+        return sum(self._size(path) for path, use in self._outputs.copy().items() if use is Use.WRITTEN)
+
+    def has_changed_file(self, most_bytes: int) -> bool:
+        """Return whether a file of at most this size has changed since compiled code got its path."""
+        return any(
+            use is Use.PASSED
+            and 0 < self._size(path) <= most_bytes
+            and self._paths.stamp((use, path)).value != before
+            for (use, path), before in self._inputs.copy().items()
+        )
+
+    def growth_of_logs(self) -> dict[str, int]:
+        """Return the bytes by which each file has grown since the element first opened it for appending."""
+        return {path: self._size(path) - before for path, before in self._sizes_of_logs.copy().items()}
+
+    def _size(self, path: str) -> int:
+        return size_of(self._paths.whole(path))
+
+    def stamps(self, has_unseen_writes: bool) -> Stamps:  # noqa: C901 (one rule for each use of a file)
+        """Return the stamps of the finished element.
+
+        With `has_unseen_writes`, compiled code or a program may have written files. A path that the element has only
+        passed on or tested then counts as an output if it has changed.
+        """
+        # A thread of the element may still run.
+        inputs = self._inputs.copy()
+        outputs = self._outputs.copy()
+        stamps: Stamps = {}
+        for entry, before in inputs.items():
+            use, path = entry
+            if self.created and self._is_temporary(path.partition(MATCHING)[0]):
+                continue
+            if use is Use.STAT or use is Use.PASSED:
+                if path in outputs:
+                    continue
+                is_opened = (Use.READ, path) in inputs
+                # Compiled code or a program may have written a file that it was given.
+                may_be_written = has_unseen_writes or (use is Use.PASSED and not is_opened)
+                if may_be_written and before not in (UNKNOWN, self._paths.stamp(entry).value):
+                    if has_unseen_writes or before == MISSING:
+                        outputs[path] = Use.UPDATED
+                        continue
+                    before = UNKNOWN
+                if is_opened:
+                    continue
+            stamps[entry] = before
+        for path, use in outputs.items():
+            stamps.pop((Use.STAT, path), None)
+            was_read = stamps.pop((Use.READ, path), None) is not None
+            after = self._paths.stamp((Use.WRITTEN, path)).value
+            if was_read:
+                stamps[Use.UPDATED, path] = after
+            elif use is Use.APPENDED:
+                stamps[use, path] = self._stamp_appended(path)
+            elif after != MISSING:
+                stamps[use, path] = after
+            if after == FOLDER and (Use.PASSED, path) in inputs:
+                stamps[Use.PASSED, path] = FOLDER
+        # The element's own outputs have changed these folders, which must not make its value outdated.
+        if folders := set(map(parent, outputs)):
+            for use, path in stamps:
+                if use in (Use.LISTED, Use.MATCHED, Use.TREE) and path.partition(MATCHING)[0] in folders:
+                    stamps[use, path] = self._paths.stamp((use, path)).value
+        return stamps
+
+    def _stamp_appended(self, path: str) -> bytes:
+        if path in self._of_log_handlers or is_disposable(path):
+            return NO_ROWS
+        return self._paths.stamp((Use.APPENDED, path)).value or NO_ROWS
+
+    def _is_temporary(self, path: str) -> bool:
+        """Return whether the element has created and removed this path, or a folder above it."""
+        while path not in self.created:
+            if path == parent(path):
+                return False
+            path = parent(path)
+        return not posix.access(self._paths.whole(path), os.F_OK)

@@ -1,0 +1,83 @@
+"""Evaluates the expression of a peek with the variables of paused work."""
+
+from __future__ import annotations
+
+import ast
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from types import FrameType
+from typing import Any
+
+from rustray._base.errors import OptionError
+from rustray._base.model.option_checks import suggestion
+from rustray._pickling.copies import workspace_globals
+from rustray._worker.stacks import is_own, locals_of
+
+READERS = "len", "min", "max", "sum", "sorted", "abs", "round", "float", "repr", "type"
+"""The built-in functions that change nothing."""
+_CONSUMERS = "min", "max", "sum", "sorted", "any", "all", "list", "set", "tuple"
+_CHANGING = ast.comprehension, ast.Starred, ast.In, ast.NotIn, ast.NamedExpr, ast.keyword
+"""Besides calls, these may use up an iterator, assign, or call a function as in `key=f`."""
+_OPERAND = "__peek_operand__"
+
+
+def variables_of(stack: Sequence[FrameType], actor: object) -> dict[str, Any]:
+    """Outer functions hide inner ones, which come and go. Otherwise chance would decide what a name means."""
+    frames = [frame for frame in reversed(stack) if is_own(frame)]
+    spaces = [frame.f_globals for frame in frames]
+    if not spaces:
+        methods = (member for kind in type(actor).__mro__[::-1] for member in vars(kind).values())
+        spaces = [workspace_globals, *filter(None, (getattr(one, "__globals__", None) for one in methods))]
+    space = spaces[-1]
+    variables: dict[str, Any] = {"globals": lambda: space}  # a change of the copy would be lost
+    for more in (*spaces, *map(locals_of, frames)):
+        variables |= more
+    return variables if actor is None else variables | {"self": actor}
+
+
+class Expression:
+    """A valid expression. `names` are the variables in it."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._tree = ast.parse(text, mode="eval")
+        self._nodes = list(ast.walk(self._tree))
+        self.names = {node.id for node in self._nodes if isinstance(node, ast.Name)}
+
+    def may_change(self, variables: dict[str, Any]) -> bool:
+        readers = set(READERS) - variables.keys()
+        return any(
+            ast.unparse(node.func) not in readers
+            if isinstance(node, ast.Call)
+            else isinstance(node, _CHANGING)
+            for node in self._nodes
+        )
+
+    def evaluate(self, variables: dict[str, Any]) -> object:
+        """Return the value, or raise OptionError. This works only once."""
+        only_reads = not self.may_change(variables)
+
+        def operand(value: Any, is_consumed: bool) -> Any:
+            if only_reads and is_consumed and isinstance(value, Iterator):
+                raise TypeError("this would use up an iterator of the running work")
+            if only_reads and isinstance(value, defaultdict):
+                return dict(value)  # a misspelt key would add an entry
+            # Compiled code such as `sum(itertools.count())` would keep the GIL, so that nothing could interrupt it.
+            return (item for item in value) if is_consumed and isinstance(value, Iterator | range) else value
+
+        def guarded(node: ast.expr, *, is_consumed: bool) -> ast.expr:
+            return ast.Call(ast.Name(_OPERAND, ast.Load()), [node, ast.Constant(is_consumed)], [])
+
+        for node in self._nodes:
+            match node:
+                case ast.Subscript():
+                    node.value = guarded(node.value, is_consumed=False)
+                case ast.Call(ast.Name(name), [first, *_]) if name in _CONSUMERS:
+                    if not isinstance(first, ast.Starred):
+                        node.args[0] = guarded(first, is_consumed=True)
+        try:
+            code = compile(ast.fix_missing_locations(self._tree), "<peek>", "eval")
+            return eval(code, variables | {_OPERAND: operand})
+        except BaseException as error:  # also `exit()`
+            hint = suggestion(error.name or "", list(variables)) if isinstance(error, NameError) else ""
+            raise OptionError(f"{self._text}: {type(error).__name__}: {error}.{hint}") from None

@@ -1,0 +1,35 @@
+"""`rustray start --block` ends with its processes, and when no head answers."""
+
+from __future__ import annotations
+
+import os
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from rustray._cli.start import wait
+
+
+def node(status: int | None, joined: bool) -> Any:
+    return SimpleNamespace(
+        process=SimpleNamespace(poll=lambda: status),
+        settings=SimpleNamespace(role="node"),
+        registered=lambda: SimpleNamespace(joined=joined),
+    )
+
+
+@pytest.mark.parametrize(
+    ("status", "joined", "expected"),
+    [
+        (0, False, 0),  # drained or stopped
+        (-9, False, 1),  # killed
+        (None, False, 1),  # without a head
+    ],
+)
+def test_exit_status(status: int | None, joined: bool, expected: int) -> None:
+    assert wait([node(status, joined)], os.getppid(), head_timeout=0.0) == expected
+
+
+def test_the_command_ends_when_its_parent_has_ended() -> None:
+    assert wait([node(None, joined=True)], parent=-1) == 0

@@ -1,0 +1,330 @@
+"""The readers of repeated answers: samples, events and progress."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from rustray._base.metrics.functions import Functions, OwnerMetrics, Ran
+from rustray._base.model.rows import MapRow
+from rustray._base.text.colours import FUNCTIONS, Colours
+from rustray._base.wire.codec import decoder_of, encode
+from rustray._base.wire.messages.client_node import Ask
+from rustray._base.wire.messages.directions import ClientToNode
+from rustray._dashboard.feed import PANELS, QUERIES, Feed, new_readers
+from rustray._dashboard.readers import (
+    BARS_PER_WORKER,
+    PAUSE_S,
+    SHOWN_S,
+    STREAM_S,
+    NodeHistory,
+    Progress,
+    ProgressRow,
+    SampleHistory,
+    TaskTimeline,
+)
+from tests.support.dashboard_rows import ANSWERS, NOW, function
+from tests.support.queries import name_of
+
+
+def test_history_requests_only_new_samples() -> None:
+    history = SampleHistory(10.0)
+    assert history.arguments(100.0) == (90.0,)
+    history.add([{"time": 99.0}, {"time": 99.5}], 100.0)
+    assert history.arguments(100.0) == (99.5,)
+    history.add([{"time": 99.5}, {"time": 109.2}], 109.2)
+    assert [sample["time"] for sample in history.current(109.2)] == [99.5, 109.2]
+
+
+def test_node_history_requests_samples_since_the_slowest_responding_node() -> None:
+    history = NodeHistory(60.0)
+    history.add({"a": [{"time": 100.0}], "b": [{"time": 99.4}]}, 100.0)
+    assert history.arguments(100.5) == (99.4,)
+    history.add({"a": [{"time": 120.0}], "b": []}, 120.0)
+    assert history.arguments(120.5) == (115.0,), "a silent node does not delay the others"
+    history.add({"a": [{"time": 170.0}]}, 170.0)
+    assert history.current(170.0).keys() == {"a"}
+    assert history.arguments(500.0) == (440.0,), "after a pause the whole time span is requested"
+
+
+def event(start: float, seconds: float, name: str = "f", outcome: str = "ok") -> tuple[Any, ...]:
+    return (start, seconds, "node", 1, name, outcome, "id")
+
+
+def answer(*events: tuple[Any, ...], running: Any = ()) -> dict[str, Any]:
+    return {"next": 5, "events": list(events), "skipped": 0, "running": list(running)}
+
+
+def test_bar_of_a_running_task_grows_until_the_task_ends() -> None:
+    stream = TaskTimeline()
+    internal = (10.0, "node", 2, "CellServer.news", "k")
+    stream.add(answer(running=[(10.0, "node", 1, "f", "id"), internal]), 12.0)
+    stream.add(answer(running=[(10.0, "node", 1, "f", "id")]), 200.0)
+    (bar,) = stream.bars()
+    assert (bar.start, bar.end, bar.is_running) == (10.0, 200.0, True)
+    stream.add(answer(event(9.9, 191.0)), 201.0)
+    (bar,) = stream.bars()
+    assert (bar.start, bar.outcome, stream.running) == (9.9, "ok", {})
+
+
+def test_consecutive_short_tasks_share_a_bar() -> None:
+    stream = TaskTimeline()
+    stream.add(answer(*(event(10.0 + at * 0.02, 0.01) for at in range(100))), 12.0)
+    (bar,) = stream.bars()
+    assert (bar.start, bar.tasks, round(bar.busy, 6)) == (10.0, 100, 1.0)
+    assert stream.arguments(12.0) == (5,)
+
+
+def test_tasks_with_other_functions_outcomes_or_lengths_have_separate_bars() -> None:
+    stream = TaskTimeline()
+    stream.add(answer(event(10, 0.01), event(10.02, 0.01, "g"), event(10.04, 0.01, "g", "failed")), 12.0)
+    stream.add(answer(event(11.0, 0.01, "g", "failed"), event(11.02, 0.5, "g", "failed")), 12.0)
+    assert [bar.tasks for bar in stream.bars()] == [1, 1, 1, 1, 1]
+    assert stream.count("outcome") == {"ok": 2, "failed": 3}
+
+
+def test_task_stream_is_bounded_in_time_and_number() -> None:
+    stream = TaskTimeline()
+    stream.add(answer(*(event(float(at), 0.5, f"f{at}") for at in range(1000))), 1000.0)
+    assert len(list(stream.bars())) <= min(STREAM_S + 1, BARS_PER_WORKER)
+    stream.add(answer(), 30_000.0)
+    assert len(list(stream.bars())) > STREAM_S / 2, "the end of the last run stays"
+    stream.add(answer(event(30_000.0, 0.5)), 30_001.0)
+    assert len(list(stream.bars())) == 1
+
+
+def test_the_stream_has_room_for_several_slow_tasks() -> None:
+    stream = TaskTimeline()
+    for now in range(1, 1000):
+        start = now // 96 * 96.0
+        finished = [event(start - 96, 96.0)] if now == start else []
+        stream.add(answer(*finished, running=[(start, "node", 1, "f", "id")]), now)
+        assert now <= 20 or stream.span == 300
+    assert len(list(stream.bars())) == 4
+
+
+def test_a_long_cell_does_not_hide_the_quick_tasks_beside_it() -> None:
+    stream = TaskTimeline()
+    cell = [(0.0, "node", 2, "train", "id")]
+    stream.add(answer(event(999.0, 0.5), running=cell), 1000.0)
+    assert stream.span == STREAM_S
+    stream.add(answer(running=cell), 1100.0)
+    assert stream.span == 3600
+
+
+def test_a_quick_failure_does_not_delete_the_slow_tasks_before_it() -> None:
+    stream = TaskTimeline()
+    stream.add(answer(event(0.0, 96.0), event(96.0, 96.0), event(192.0, 0.1, outcome="failed")), 193.0)
+    stream.add(answer(running=[(192.1, "node", 1, "f", "id")]), 220.0)
+    assert len(list(stream.bars())) == 4
+
+
+def test_internal_tasks_are_not_shown() -> None:
+    stream, progress = TaskTimeline(), Progress()
+    stream.add(answer(event(10.0, 1.0, "CellServer.news")), 12.0)
+    progress.add([function("CellServer.news", running=1)], 12.0)
+    assert (stream.workers, progress.current(12.0)) == ({}, [])
+
+
+def test_names_keep_their_colour() -> None:
+    colours = Colours()
+    first = [colours[f"f{at}"] for at in range(len(FUNCTIONS))]
+    assert len(set(first)) == len(FUNCTIONS)
+    assert colours["f0"] == first[0]
+    assert colours["new"] == first[0]
+
+
+def row(progress: Progress, now: float) -> ProgressRow:
+    (found,) = progress.current(now)
+    return found
+
+
+def test_progress_has_rate_and_remaining_time() -> None:
+    progress = Progress()
+    progress.add([function("f", running=2, waiting=98)], 10.0)
+    assert row(progress, 10.0).remaining_s is None
+    for at in range(1, 5):
+        progress.add([function("f", finished=10 * at, running=2, waiting=98 - 10 * at)], 10.0 + at)
+    found = row(progress, 14.0)
+    assert (found.done, found.total, found.rate, found.remaining_s) == (40, 100, 10.0, 6.0)
+
+
+def test_the_rate_of_a_slow_function_is_steady() -> None:
+    progress = Progress()
+    for now in range(100, 400):
+        progress.add([function("f", finished=now // 96 * 4, running=4, mean_s=96.0, last=now)], now)
+        assert row(progress, now).rate * 60 == pytest.approx(2.5)
+
+
+def test_tasks_are_counted_once_if_worker_and_owner_report_at_different_times() -> None:
+    progress = Progress()
+    steps = [
+        (function("f", waiting=298, running=2), (0, 300)),
+        (function("f", finished=50, waiting=248, running=2), (50, 300)),
+        (function("f", finished=53, waiting=248, running=2, ahead=3), (53, 300)),
+        (function("f", finished=53, waiting=240, running=2, ahead=-5), (53, 300)),
+        (function("f", finished=300, waiting=1, running=2, ahead=3), (300, 300)),
+        (function("f", finished=300), (300, 300)),
+    ]
+    for at, (counters, expected) in enumerate(steps):
+        progress.add([counters], 10.0 + at)
+        found = row(progress, 10.0 + at)
+        assert (found.done, found.total) == expected and found.running <= 2
+    # A permanent difference, left by an owner that died, does not change the count.
+    progress.add([function("f", finished=300, waiting=9, running=1, ahead=7)], 16.0 + 2 * PAUSE_S)
+    assert row(progress, 16.0 + 2 * PAUSE_S).total == 10
+
+
+@pytest.mark.parametrize(
+    ("finished", "ahead", "lost"), [(50, 0, 50), (53, 3, 47), (48, -2, 52), (100, 50, 0)]
+)
+def test_the_lost_tasks_complete_the_total(finished: int, ahead: int, lost: int) -> None:
+    """The owner's last report had 50 unfinished tasks. Its workers have reported `ahead` runs more than it has."""
+    progress = Progress()
+    progress.add([function("f", finished=40, running=2, waiting=58)], 10.0)
+    progress.add([function("f", finished=finished, ahead=ahead, lost=50)], 11.0)
+    found = row(progress, 11.0)
+    assert (found.done, found.lost, found.total, found.active) == (finished, lost, 100, False)
+
+
+def test_progress_restarts_after_a_pause() -> None:
+    progress = Progress()
+    progress.add([function("f", finished=50, failed=2, last=10.0)], 10.0)
+    assert row(progress, 10.0).total == 52
+    progress.add([function("f", finished=50, failed=2, waiting=4)], 11.0 + PAUSE_S)
+    assert (row(progress, 14.0).done, row(progress, 14.0).total) == (0, 4)
+    progress.add([function("f", finished=54, failed=2)], 11.5 + PAUSE_S)
+    assert (row(progress, 14.5).done, row(progress, 14.5).active) == (4, False)
+
+
+@pytest.mark.parametrize("ahead", [-5, 32])
+def test_a_late_report_does_not_restart_the_count(ahead: int) -> None:
+    progress = Progress()
+    progress.add([function("f", finished=32, ahead=ahead, last=10.0)], 10.0)
+    progress.add([function("f", finished=37, ahead=0)], 11.0 + PAUSE_S)
+    assert row(progress, 11.0 + PAUSE_S).done == 37
+
+
+def test_progress_continues_when_a_new_leader_has_lower_counters() -> None:
+    progress = Progress()
+    progress.add([function("f", finished=50, running=1)], 10.0)
+    progress.add([function("f", finished=2, running=1)], 11.0)
+    assert (row(progress, 11.0).done, row(progress, 11.0).rate) == (50, 0.0)
+    progress.add([function("f", finished=7, running=1)], 12.0)
+    assert (row(progress, 12.0).done, row(progress, 12.0).rate) == (55, 2.5)
+
+
+def test_cancelled_tasks_are_not_failed_tasks() -> None:
+    progress = Progress()
+    progress.add([function("f", running=2, waiting=8)], 10.0)
+    progress.add([function("f", cancelled=9, failed=1)], 11.0)
+    found = row(progress, 11.0)
+    assert (found.cancelled, found.failed, found.total, found.rate) == (9, 1, 10, 1.0)
+    progress.add([function("f", cancelled=9, failed=1, waiting=1)], 12.0 + PAUSE_S)
+    assert row(progress, 15.0).total == 1
+
+
+def test_functions_without_tasks_disappear_after_a_while() -> None:
+    progress = Progress()
+    rows = [
+        function("old", finished=9, last=NOW - SHOWN_S),
+        function("recent", finished=9, last=NOW - 60.0),
+        function("active", running=1, last=NOW),
+    ]
+    progress.add(rows, NOW)
+    assert [found.name for found in progress.current(NOW)] == ["active", "recent"]
+    progress.add([function("old", finished=9, waiting=1, last=NOW), *rows[1:]], NOW)
+    newest, *_others = (found for found in progress.current(NOW) if found.name == "old")
+    assert (newest.done, newest.total) == (0, 1)
+
+
+def test_heads_accept_the_queries_of_all_panels() -> None:
+    readers = new_readers()
+    for name in {name for panel in PANELS.values() for name in panel.queries}:
+        ask = Ask(1, QUERIES[name](*(readers[name].arguments(NOW) if name in readers else ())))
+        assert decoder_of(ClientToNode).decode(encode([ask])) == [ask]
+
+
+def test_expensive_queries_run_less_often() -> None:
+    queries: list[str] = []
+
+    def query(asked: object) -> Any:
+        queries.append(name_of(asked))
+        return ANSWERS[name_of(asked)]
+
+    now = NOW
+    feed = Feed(lambda: now)
+    for _ in range(4):
+        feed.fetch(query, ["store", "queues"])
+        now += 0.6
+    assert (queries.count("metrics"), queries.count("objects")) == (4, 1)
+    now -= 1000.0  # the clock was set back
+    feed.fetch(query, ["store"])
+    assert queries.count("objects") == 2
+
+
+def test_an_estimate_disappears_while_a_straggler_runs() -> None:
+    progress = Progress()
+    left = []
+    for second in range(60):
+        progress.add([function("f", finished=2 * min(second, 10), running=1, mean_s=0.5)], 100.0 + second)
+        left.append(progress.current(100.0 + second)[0].remaining_s)
+    assert left[10] == pytest.approx(0.5) and set(left[12:]) == {None}
+
+
+def test_a_panel_that_was_hidden_continues_its_count() -> None:
+    progress = Progress()
+    for now, finished in ((100.0, 0), (101.0, 1), (160.0, 60)):
+        progress.add([function("f", finished=finished, waiting=100 - finished, last=now)], now)
+    (row,) = progress.current(160.0)
+    assert (row.total, row.rate) == (100, 1.0)
+
+
+def test_a_view_that_opens_during_a_run_counts_only_this_run() -> None:
+    functions = Functions()
+    functions.owned("node", [OwnerMetrics("f", finished=500)], 10.0)
+    functions.owned("node", [OwnerMetrics("f", waiting=40)], 20.0)
+    for at, waiting in ((30.0, 39), (40.0, 38)):  # the time between the ends of long tasks is not a pause
+        functions.owned("node", [OwnerMetrics("f", waiting=waiting, finished=1)], at)
+    progress = Progress()
+    progress.add(functions.rows(), 50.0)
+    assert (row(progress, 50.0).done, row(progress, 50.0).total) == (2, 40)
+
+
+def functions_after_a_map() -> Functions:
+    progress = MapRow(
+        done=3, failed=0, cancelled=0, running=0, waiting=0, total=3, rate=0.0, remaining_s=None
+    )
+    functions = Functions()
+    functions.owned("node", [OwnerMetrics("fit", finished=3, map=progress)], NOW)
+    return functions
+
+
+def totals(functions: Functions) -> list[tuple[int | None, bool]]:
+    reader = Progress()
+    reader.add(functions.rows(), NOW + 2)
+    return [(row.total, row.is_map) for row in reader.current(NOW + 2) if row.total]
+
+
+def test_tasks_do_not_count_the_elements_of_an_earlier_map() -> None:
+    functions = functions_after_a_map()
+    assert totals(functions) == [(3, True)]
+    ran = Ran("fit", runs={0: 2}, seconds=0.0, errors=0, longest=0.0, cpu=0.0, memory=0, stopped=0)
+    functions.ran([ran], NOW + 1)
+    functions.owned("node", [OwnerMetrics("fit", waits={0: 2})], NOW + 1)
+    assert totals(functions) == [(2, False)]
+
+
+def test_the_waiting_times_of_a_map_do_not_change_the_count_of_tasks() -> None:
+    functions = functions_after_a_map()
+    (progress,) = functions.rows()[0]["maps"]
+    functions.owned("node", [OwnerMetrics("fit", waits={20: 3}, waited=3.0, map=progress)], NOW)
+    (metrics,) = functions.rows()
+    assert (metrics["wait_mean_s"], metrics["ahead"]) == (1.0, 0)
+
+
+def test_a_new_leader_does_not_list_a_map_as_tasks() -> None:
+    next_leader = Functions()
+    next_leader.apply(functions_after_a_map().changes())
+    assert totals(next_leader) == []
