@@ -1,7 +1,5 @@
 """All errors of RustRay, also under the names of `ray.exceptions`, so that existing code only changes its import."""
 
-from __future__ import annotations
-
 from rustray._base import errors
 from rustray._base.errors import *  # noqa: F403
 

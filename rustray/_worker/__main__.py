@@ -3,8 +3,6 @@
 The standard input is a line of JSON with the node's build and the parameters of `process.main`.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

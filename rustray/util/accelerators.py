@@ -1,7 +1,5 @@
 """The names of accelerators for the option `accelerator_type`, as in `ray.util.accelerators`."""
 
-from __future__ import annotations
-
 NVIDIA_TESLA_V100 = "V100"
 NVIDIA_TESLA_P100 = "P100"
 NVIDIA_TESLA_T4 = "T4"

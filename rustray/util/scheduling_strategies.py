@@ -1,7 +1,5 @@
 """Values for ``scheduling_strategy=``, with the names of `ray.util.scheduling_strategies`."""
 
-from __future__ import annotations
-
 from rustray._base.model.strategies import (
     DoesNotExist,
     Exists,

@@ -67,7 +67,8 @@ def graph() -> grimp.ImportGraph:
     graph = grimp.build_graph("rustray", cache_dir=None)
     files = {module_name(path): path for path in PACKAGE.rglob("*.py")}
     for module, path in files.items():
-        for name in {*BY_NAME.get(module, ()), *MODULE_IN_TEXT.findall(path.read_text())} & files.keys():
+        in_text = () if module == "rustray.stable" else MODULE_IN_TEXT.findall(path.read_text())
+        for name in {*BY_NAME.get(module, ()), *in_text} & files.keys():
             graph.add_import(importer=module, imported=name)
     return graph
 

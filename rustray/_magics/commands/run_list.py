@@ -154,13 +154,9 @@ class RunInfo:
             return parts
         if run.is_active:
             raise RustRayError(f"{self.name} has not saved any values yet. Call rustray.runs() again later.")
-        if is_map and run.done and self.size:
-            raise RustRayError(
-                f"The saved values of {self.name} cannot be read, because their file is damaged or incomplete."
-            )
         raise RustRayError(
             f"The run {self.id[:ID_DIGITS]} of {self.name} has no saved values. A successful run keeps them only with "
-            "resume or if it took five seconds, and a newer attempt replaces them."
+            "resume or if it took five seconds, and a newer attempt replaces them. Otherwise their file is damaged."
         )
 
     def __repr__(self) -> str:

@@ -73,7 +73,7 @@ class Writes:
         self._replays.add(state, replay)
         state.loop.use_originals(replay.originals)
         if replay.plan.has_appends:
-            replay.appended_files = AppendedFiles(state.loop.earlier_rows)
+            replay.footprint.files = AppendedFiles(state.loop.earlier_rows)
         state.loop.can_write_later = not replay.start.needs_block
         if replay.status.phase is Phase.WAITING:
             state.loop.memory_advice = WAITING.format(change=replay.status.needed_change)
@@ -156,7 +156,7 @@ class Writes:
                 state.set_resume_hint(state.resume_hint._replace(advice=[*state.resume_hint.advice, warning]))
         finally:
             # A later line of the cell may fail. Then resume also needs the rows of a success.
-            is_over = state.is_success and self._replay.appended_files is None
+            is_over = state.is_success and not self._replay.footprint.files
             if not (self._replay.is_in_background or is_over or state.report.status is Status.LEFT):
                 self._save_record()
 

@@ -121,6 +121,8 @@ class Footprint:
         The lengths of the lists and files before the first attempt, or None.
     has_gap
         Whether it has passed an iteration without a result.
+    files
+        The files with fixed paths to which the body appends, if it has any.
     """
 
     iterations: int = 0
@@ -129,6 +131,7 @@ class Footprint:
     damaged: Collection[str] = ()
     before: Written | None = None
     has_gap: bool = False
+    files: AppendedFiles | None = None
 
 
 class Start(NamedTuple):
@@ -159,7 +162,6 @@ class RunWrites(PendingWrites, ABC):
     file: str = "<loop>"
     status: WriteState = field(default_factory=WriteState)
     footprint: Footprint = field(default_factory=Footprint)
-    appended_files: AppendedFiles | None = None
 
     @property
     def has_begun(self) -> bool:
@@ -186,7 +188,7 @@ class RunWrites(PendingWrites, ABC):
             appended=sorted(self.footprint.appended),
             unwritten=self.unwritten,
             has_failed=self.status.has_failed,
-            rows=self.appended_files.record(first) if self.appended_files else {},
+            rows=self.footprint.files.record(first) if self.footprint.files else {},
         )
 
     def _require_variables(self, rows: LoggedRows, space: Mapping[str, object]) -> None:
@@ -378,7 +380,7 @@ class Replay(RunWrites):
                 outside=self.outside,
                 inputs=self.inputs.originals,
                 show_output=rows.state.loop.show_output if plan.body.has_ordered_output else None,
-                files=self.appended_files,
+                files=self.footprint.files,
             )
             self._attempt = _Attempt.of(kernel, rows)
             self._note_lengths(data, space)
