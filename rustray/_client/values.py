@@ -414,13 +414,11 @@ class ValueWriter:
             return self._table.add_value(inline(packed), contained)
         return self._table.new_ref(self.put_packed(packed, contained))
 
-    def put_packed(
-        self, packed: serialization.Packed, contained: tuple[Entry, ...], origin: str = ""
-    ) -> Entry:
+    def put_packed(self, packed: serialization.Packed, contained: tuple[Entry, ...]) -> Entry:
         """Store a large packed value in shared memory. The new entry has no local references yet."""
         oid = self._link.new_object_id()
         location = self._blocks.write(packed)
-        origin = origin or _call_site()
+        origin = _call_site()
         contains = [inner.id for inner in contained]
         with self._shield, self._table.lock:
             self._blocks.seal(oid, location, contains, self._link.client, origin)

@@ -11,7 +11,6 @@ import os
 import sys
 import traceback
 from collections.abc import Callable
-from enum import Enum
 from typing import Any, NamedTuple
 
 from rustray._base import patches
@@ -19,18 +18,8 @@ from rustray._base.system.modules import imported
 
 _FOR_SEVERAL_PROCESSES = frozenset({"mlflow", "optuna"})
 """These packages expect that several processes share their database."""
-
-
-class Action(Enum):
-    """The values are SQLite's codes for an authorizer."""
-
-    DELETE = 9
-    DROP = 11
-    INSERT = 18
-    UPDATE = 23
-
-
-_ACTIONS = {action.value: action for action in Action}
+_WRITES = 9, 11, 18, 23
+"""SQLite's codes for DELETE, DROP TABLE, INSERT and UPDATE."""
 
 
 class Table(NamedTuple):
@@ -41,8 +30,8 @@ class Table(NamedTuple):
         return f"table `{self.name}` of {self.file}"
 
 
-def report_writes(listener: Callable[[Action, Table], None]) -> None:
-    """Report the writes of all later connections to files. A table has the absolute path of its file."""
+def report_writes(listener: Callable[[Table, bool], None]) -> None:
+    """Report each table that later connections write, with its absolute path, and whether they drop it."""
     try:
         import _sqlite3
     except ImportError:  # this Python was built without it
@@ -50,8 +39,8 @@ def report_writes(listener: Callable[[Action, Table], None]) -> None:
     original = _sqlite3.connect
 
     def authorize(file: str, code: int, name: str, _column: str, schema: str, _trigger: str) -> int:
-        if code in _ACTIONS and schema == "main" and not name.startswith("sqlite_"):
-            listener(_ACTIONS[code], Table(file, name))
+        if code in _WRITES and schema == "main" and not name.startswith("sqlite_"):
+            listener(Table(file, name), code == _sqlite3.SQLITE_DROP_TABLE)
         return _sqlite3.SQLITE_OK
 
     @functools.wraps(original)

@@ -15,7 +15,7 @@ import posix
 import re
 import stat
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -35,7 +35,7 @@ from rustray._fingerprints.files.stamps import (
     Use,
     parent,
 )
-from rustray._integrations.sqlite import Action, Table
+from rustray._integrations.sqlite import Table
 
 _OF_TOOL = re.compile(
     r"(^|/)(\.\w|__pycache__/|joblib/|Library/Caches/|torchinductor_|(models|datasets)--"
@@ -99,11 +99,11 @@ class FileWrites(NamedTuple):
     files
         For each path, the kind of the write, and the stamp of the version that the element has seen before it, if any.
     tables
-        Its writes into the tables of SQLite files.
+        The tables of SQLite that it has written, and whether it has dropped them.
     """
 
     files: dict[str, tuple[Write, bytes | None]]
-    tables: Collection[tuple[Action, Table]] = ()
+    tables: Mapping[Table, bool] = {}
 
 
 class ElementFiles:
@@ -135,7 +135,7 @@ class ElementFiles:
             str, bytes
         ] = {}  # the content that another worker has given a file that was missing
         self._shared: set[str] = set()
-        self._tables: set[tuple[Action, Table]] = set()
+        self._tables: dict[Table, bool] = {}
         self.created: set[str] = set()
         self.read_bytes = 0
 
@@ -221,13 +221,13 @@ class ElementFiles:
             if os.path.samestat(posix.stat(self._paths.whole(path)), posix.fstat(descriptor)):
                 self._shared.add(path)
 
-    def add_table(self, action: Action, table: Table) -> Table | None:
+    def add_table(self, table: Table, is_dropped: bool) -> Table | None:
         """Return the table with its short path, if it is the user's."""
         table = table._replace(file=self._paths.short(table.file))
         self._shared.add(table.file)
         if not is_of_user(table.file):
             return None
-        self._tables.add((action, table))
+        self._tables[table] = is_dropped or self._tables.get(table, False)
         return table
 
     def writes(self, stamps: Stamps) -> FileWrites | None:

@@ -138,9 +138,9 @@ def observe_tables() -> None:
     sqlite.report_writes(_on_table)
 
 
-def _on_table(action: sqlite.Action, table: sqlite.Table) -> None:
+def _on_table(table: sqlite.Table, is_dropped: bool) -> None:
     for observation in observations():
-        if added := observation.files().add_table(action, table):
+        if added := observation.files().add_table(table, is_dropped):
             observation.note_rows(f"the {added}")
 
 

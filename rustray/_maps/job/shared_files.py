@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from rustray._fingerprints.files.element_files import FileWrites, Write, is_among
 from rustray._fingerprints.files.stamps import MISSING, UNKNOWN, Stamps, Use
-from rustray._integrations.sqlite import Action, Table
+from rustray._integrations.sqlite import Table
 from rustray._maps.loops.rules import Rule
 from rustray._maps.records import Outcome, Piece, Refusal
 
@@ -100,8 +100,15 @@ class SharedFiles:
                 first, last = self._readers[path].get(stamp, (index, index))
                 self._readers[path][stamp] = min(first, index), max(last, index)
                 self._check_readers(path)
-        for action, table in writes.tables:
-            self._add_table(worker, action, table)
+        for table, is_dropped in writes.tables.items():
+            self._table_writers[table].add(worker)
+            if is_dropped:
+                self._dropped.add(table)
+            if table in self._dropped and len(self._table_writers[table]) > 1:
+                self._refuse(
+                    f"One worker has dropped the {table}, and another has written to it",
+                    "Create the table first. In a loop, you can also open one connection above it.",
+                )
 
     def _check_writers(self, path: str, index: int, writer: _Writer) -> None:
         for other, other_index in self._writers.get(path, {}).items():
@@ -150,16 +157,6 @@ class SharedFiles:
                     f"One iteration has written the file {path}, and another has used it too early or too late",
                     "Write to other files than the loop reads. If an iteration needs the one before it, remove --map.",
                 )
-
-    def _add_table(self, worker: str, action: Action, table: Table) -> None:
-        self._table_writers[table].add(worker)
-        if action is Action.DROP:
-            self._dropped.add(table)
-        if table in self._dropped and len(self._table_writers[table]) > 1:
-            self._refuse(
-                f"One worker has dropped the {table}, and another has written to it",
-                "Create the table first. In a loop, you can also open one connection above it.",
-            )
 
     def _refuse(self, reason: str, remedy: str) -> None:
         reason += ". So the file may be damaged, and the results may be wrong."
