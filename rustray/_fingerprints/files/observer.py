@@ -39,8 +39,8 @@ _WRITE_SLACK = 64
 """This many written bytes need no file to explain them: the threads of a worker wake each other with a few bytes."""
 _READ_SLACK = 512
 """This many read bytes need no file to explain them: reading the counters also counts."""
-_IMPORT_SLACK = 16 << 10
-"""The same for each imported module, because it may load shared libraries."""
+_IMPORT_SLACK = 32 << 10
+"""The same for each imported module. Shared libraries and RustRay's own integrations are read without an event."""
 
 
 class KeptFiles(NamedTuple):

@@ -133,8 +133,8 @@ class SharedFiles:
             ):
                 self._refuse(
                     f"Several iterations have written the file {path} without their order",
-                    f"{OWN_FILES} To append rows in order, do so in the body of the loop. If the order of the writes "
-                    f"does not matter, add --unordered {shlex.quote(path)}",
+                    f"{OWN_FILES} To append rows in order, do so in the body, and set the path above the loop. "
+                    f"If the order of the writes does not matter, add --unordered {shlex.quote(path)}",
                 )
 
     def _check_copies(self, copy: str, writes: FileWrites) -> None:

@@ -27,7 +27,7 @@ def test_all_waiters_are_woken_if_one_of_them_raises() -> None:
 
 
 def test_only_the_object_table_changes_entries() -> None:
-    owners = {"client/objects.py", "client/records.py", "engines/objects.py"}
+    owners = {"_client/objects.py", "_client/records.py", "_engines/objects.py"}
     fields = {
         "asked",
         "contains",
@@ -44,10 +44,10 @@ def test_only_the_object_table_changes_entries() -> None:
     package = Path(rustray.__file__).parent
     writers = {
         f"{folder}/{path.name}"
-        for folder in ("api", "client", "console", "engines", "grpc_api", "notebook", "util", "worker")
+        for folder in ("_api", "_client", "_console", "_engines", "grpc_api", "_magics", "util", "_worker")
         for path in package.glob(f"**/{folder}/*.py")
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
         if node.attr in fields and ast.unparse(node.value).endswith("entry")
     }
-    assert "client/objects.py" in writers and writers <= owners
+    assert "_client/objects.py" in writers and writers <= owners
