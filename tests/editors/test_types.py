@@ -62,7 +62,7 @@ def test_type_checkers_know_every_option(name: str, options: type) -> None:
         )
 
     known = keywords(classes[name])
-    only_for_magics = {"_processes_on_node", "_sets_threads", "_variable"}
+    only_for_magics = {"_edition", "_processes_on_node", "_sets_threads", "_variable"}
     declared = {field.name for field in fields(options) if field.metadata}
     assert known >= declared - only_for_magics - {"num_returns", "cache"}
     options.build(dict.fromkeys(known - {"placement_group_bundle_index"}))  # raises for an unknown name

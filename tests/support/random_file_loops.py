@@ -19,7 +19,8 @@ def write(path, value, mode="w"):
 def files():
     return {path.name: path.read_text() for path in sorted(Path("work").iterdir())}
 """
-_SHARED = ['"work/a"', '"work/b"', '"work/new"', 'f"work/{x % 2}"', 'f"work/{x - 1}"', 'f"work/{x + 1}"']
+# All shared files exist. A file that its writer has found missing is exempt from the rule.
+_SHARED = ['"work/a"', '"work/b"', 'f"work/{x % 2}"', 'f"work/{x - 1}"', 'f"work/{x + 1}"']
 _OWN = ['f"work/{x}"', 'f"work/own{x}"']
 _LINES = [
     "y = (y, read(PATH))",

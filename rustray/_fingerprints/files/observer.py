@@ -39,8 +39,6 @@ _WRITE_SLACK = 64
 """This many written bytes need no file to explain them: the threads of a worker wake each other with a few bytes."""
 _READ_SLACK = 512
 """This many read bytes need no file to explain them: reading the counters also counts."""
-_IMPORT_SLACK = 32 << 10
-"""The same for each imported module. Shared libraries and RustRay's own integrations are read without an event."""
 
 
 class KeptFiles(NamedTuple):
@@ -356,8 +354,8 @@ class BatchFiles:
                 with contextlib.suppress(OSError):
                     read -= count * _readable_bytes(path)
         # Imports, fonts and TLS connections are read too.
-        read -= _IMPORT_SLACK * abs(len(sys.modules) - self._modules)
-        if read < 0 or events.connections != self._connections or (read and has_open_stream()):
+        has_other_reads = len(sys.modules) != self._modules or events.connections != self._connections
+        if read <= 0 or has_other_reads or has_open_stream():
             read = 0
         if 0 < written <= _WRITE_SLACK:
             return read, any(files.has_changed_file(most_bytes=written) for files in elements)

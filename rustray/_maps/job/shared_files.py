@@ -52,7 +52,7 @@ class SharedFiles:
         self._writers: dict[str, dict[_Writer, int]] = defaultdict(dict)  # with the index of its last element
         self._editors: dict[tuple[str, bytes], _Writer] = {}  # by the version that it has seen
         self._only_writes: dict[str, tuple[int, bytes | None]] = {}
-        """For a file with one writer, its index and the stamp that it has left. A fill has None."""
+        """The index of the writer of a file, and the stamp that it has left. A fill has None."""
         self._readers: dict[str, dict[bytes, tuple[int, int]]] = defaultdict(dict)
         """The first and the last iteration that have seen a version of a file, and have not written it."""
         self._copies: dict[str, str] = {}  # for each appended file, the `Running.copy` of its first writer
@@ -89,10 +89,10 @@ class SharedFiles:
                 other = self._editors.setdefault((path, seen), writer)
                 if other.worker != worker and Write.EDITED in (write, other.write):
                     self._refuse(f"Several workers have changed the file {path} at the same time", OWN_FILES)
-            if path in self._writers:
-                self._only_writes.pop(path, None)
+            if write is not Write.FILLED and (path in self._writers or (Use.APPENDED, path) in stamps):
+                self._only_writes[path] = index, UNKNOWN
             elif left := stamps.get((Use.WRITTEN, path)) or stamps.get((Use.UPDATED, path)):
-                self._only_writes[path] = index, None if write is Write.FILLED else left
+                self._only_writes.setdefault(path, (index, None if write is Write.FILLED else left))
             self._writers[path][writer] = index
             self._check_readers(path)
         for (use, path), stamp in stamps.items():
@@ -151,7 +151,7 @@ class SharedFiles:
             if left is None:  # an earlier iteration would have made the same file
                 is_wrong = stamp == MISSING and last > writer
             else:
-                is_wrong = first < writer if stamp == left else last > writer
+                is_wrong = left == UNKNOWN or (first < writer if stamp == left else last > writer)
             if is_wrong:
                 self._refuse(
                     f"One iteration has written the file {path}, and another has used it too early or too late",

@@ -124,8 +124,11 @@ def test_a_short_background_cell_is_saved_or_reported_as_lost(notebook: Notebook
     assert "are not saved" in str(ok(notebook, "%rustray runs live"))
     ok(notebook, f"{OPEN}\n{PATIENT}\n%rustray get early late")
     assert ok(notebook, "first, last, 'second' in globals()") == "(1, 4, False)"
-    for name in ("ref", "never"):
-        assert "was lost when the notebook left its cluster" in notebook.run(f"%rustray get {name}").error
+    lost = "was lost when the notebook left its cluster"
+    assert lost in notebook.run("%rustray get ref").error
+    # If the cell had begun, its stop has saved what it had assigned.
+    shown = notebook.run("%rustray get never")
+    assert ("was cancelled" if "Fetched from endless: time" in shown.text["stdout"] else lost) in shown.error
 
 
 @pytest.mark.parametrize(

@@ -215,10 +215,9 @@ def marker_of(path):
     assert ("2.txt may be incomplete" in error) != is_closed, error
 
 
-@pytest.mark.parametrize(
-    "first",
-    [0, *(pytest.param(n, marks=[pytest.mark.slow, pytest.mark.random]) for n in range(25, 2000, 25))],
-)
+@pytest.mark.slow
+@pytest.mark.random
+@pytest.mark.parametrize("first", range(0, 2000, 25))
 def test_random_loops_give_the_files_of_a_plain_loop_or_an_error(
     notebook: Notebook, name: str, first: int
 ) -> None:

@@ -31,7 +31,7 @@ def wait_for_two_workers():
         for file in tmp_path.glob("*.pid"):
             file.unlink()
         shown = run_fresh(notebook, cell, line="%%remote --map --name scratch --cache --resume", setup=setup)
-        assert "input.txt and then read it" in shown.text["stderr"]
+        assert "written and then used the file" in shown.text["stderr"]
         assert shown.card.count("input.txt") == 1
         assert notebook.run("globals().get('ys', [])").value == "[]"  # the refusal removes early writes
         assert notebook.run("rustray_cells['scratch']._state.saved_s").value == "0.0"

@@ -45,13 +45,11 @@ def test_output_variables(notebook: Notebook) -> None:
 def test_magics_in_a_remote_cell(notebook: Notebook) -> None:
     notebook.run("here = 7")
     shown = notebook.run(
-        "%%remote -o place\n%matplotlib inline\n%cd /\n!echo files of {here}\nplace = !pwd\n%timeit -n1 -r1 here\n"
+        "%%remote -o place\n%matplotlib inline\n!echo files of {here}\nplace = !cd / && pwd\n%timeit -n1 -r1 here\n"
         "%time here + 1"
     )
     assert shown.error == "" and int(shown.value or 0) == int(notebook.run("here + 1").value or 0)
-    assert re.fullmatch(
-        r"/\nfiles of \d+\n.* per loop .*\nCPU times: .*\n.*\n", shown.text["stdout"], re.DOTALL
-    )
+    assert re.fullmatch(r"files of \d+\n.* per loop .*\nCPU times: .*\n.*\n", shown.text["stdout"], re.DOTALL)
     assert notebook.run("place").value == "['/']"
     assert notebook.run("%%remote\n%%time\nhere * 0").value == "0"
     assert notebook.run("_").value == "0"

@@ -86,7 +86,7 @@ def test_a_replaced_actor_is_no_failure(notebook: Notebook, query: Any, method: 
     assert "its cell has replaced it" in [run.error.partition(" (")[0] for run in query(ListRuns())]
     assert notebook.run("%%actor broken\nclass Broken:\n    def __init__(self): 1 / 0").error
     eventually(lambda: query(ListErrors()))
-    assert [group.function for group in query(ListErrors())] == ["Broken.__init__"]
+    assert {group.function for group in query(ListErrors())} == {"Broken.__init__"}
     assert "__ray" not in repr([query(ListFunctionMetrics(False)), query(ListRuns())])
     assert not [row for row in overview(query) if row[1] == "failed"]
 

@@ -96,7 +96,6 @@ def test_a_read_of_compiled_code_gets_the_note(name: str) -> None:
     ("statement", "options", "is_cached"),
     [
         ("read_in_c(x)", {}, False),
-        ("read_in_c(x); read_in_c(x); __import__('colorsys')", {}, False),
         ("read_in_c(x)", {"depends_on": "table"}, True),
         ("read_in_c(x)", {"depends_on": []}, True),
         ("read_in_c('table')", {}, True),

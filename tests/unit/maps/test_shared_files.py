@@ -204,3 +204,7 @@ def test_a_batch_reports_its_first_rows(body: str, places: list[str]) -> None:
     reported: list[str] = []
     outcome_of(body, 0, on_rows=reported.append)
     assert reported == places
+
+
+def test_another_iteration_must_not_read_an_appended_file() -> None:
+    assert refusal_of((1, outcome_of("write('t', 'a')", 1)), (0, outcome_of("read('t')", 0)))
