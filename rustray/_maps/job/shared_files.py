@@ -69,7 +69,7 @@ class SharedFiles:
             stamps = report.own.get(position)
             if stamps is not None:
                 files[index] = stamps
-                if not (self._is_serial or self.refusal):
+                if not self._is_serial:
                     writes = report.writes.get(position, FileWrites({}))
                     self._add(index, report.worker, stamps, writes)
                     self._check_copies(outcome.copy, writes)
