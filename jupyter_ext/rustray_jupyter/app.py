@@ -26,7 +26,7 @@ import rustray.clusters
 from rustray._base import config
 from rustray._base.system.files import write_private
 from rustray._base.text.command_line import Parser
-from rustray._cli import clusters, runs, status, top
+from rustray._cli import clusters, run_commands, status, top
 from rustray._cli import start as start_command
 from rustray._cli.common import echo
 from rustray._cluster.deploy.registry import DEFAULT_NAME
@@ -57,7 +57,7 @@ def command_parser() -> Parser:
     configuration = JupyterApp(config_file_name="jupyter_rustray_config")
     configuration.load_config_file()
     start.set_defaults(**configuration.config.RustRayStart)
-    for module in (clusters, runs, status, top):
+    for module in (clusters, run_commands, status, top):
         module.add_commands(parser)
     dashboard = parser.add_command(
         "dashboard",

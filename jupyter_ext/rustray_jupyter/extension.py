@@ -13,8 +13,8 @@ from traitlets import Float
 
 from rustray._base.model.rows import Sample
 from rustray._base.wire.messages.queries import ClusterSamples
-from rustray._dashboard.columns import PanelTable
 from rustray._dashboard.feed import Feed
+from rustray._dashboard.panel_tables import PanelTable
 from rustray.errors import RustRayError
 from rustray_jupyter.clusters import QUERIES, ClusterManager, Contacts, connect
 from rustray_jupyter.handlers import (

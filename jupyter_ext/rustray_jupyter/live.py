@@ -16,8 +16,8 @@ from jupyter_server.base.websocket import WebSocketMixin
 from tornado import web
 from tornado.websocket import WebSocketClosedError, WebSocketHandler
 
-from rustray._dashboard.columns import PanelTable
 from rustray._dashboard.feed import PANELS, SUMMARY
+from rustray._dashboard.panel_tables import PanelTable
 from rustray.errors import RustRayError
 from rustray_jupyter.clusters import ClusterManager, json_value
 from rustray_jupyter.handlers import RESOURCE, parse_panels

@@ -19,7 +19,7 @@ from rustray._base.wire.messages.queries import ListRuns, SkipElement, StopRun
 from rustray._cells.nests.saved import SavedRun, find_run, saved_runs
 from rustray._console.bars import laid_out
 from rustray._dashboard.run_page import code_html, page_data
-from rustray._dashboard.runs import GONE, RunView, read_run, short_line, state_text, summary
+from rustray._dashboard.run_views import GONE, RunView, read_run, short_line, state_text, summary
 from rustray._storage.durable.runs import RunStore
 from rustray.errors import OptionError
 from rustray_jupyter.clusters import ClusterManager

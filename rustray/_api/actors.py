@@ -1,4 +1,4 @@
-"""Actors: actor classes, handles and methods."""
+"""Defines what users hold of an actor: its class, its handles and their methods."""
 
 # mypy: disable-error-code="overload-overlap"
 

@@ -16,7 +16,7 @@ from rustray._client.session import Session
 from rustray._console.cells import CellOutput
 from rustray._maps.driver.spec import Owner, OwnerSite
 from rustray._maps.records import Chunk, MapRequest, Report, Status
-from rustray._maps.saved.records import NewHashes, Saved
+from rustray._maps.saved.interface import NewHashes, Saved
 from rustray._maps.state import MapState
 from rustray._maps.tracker import Conclusion
 from rustray._storage.durable.access import StoreAccess, in_local_store, in_store

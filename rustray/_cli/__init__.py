@@ -16,7 +16,7 @@ from rustray._base.errors import OptionError, RustRayError
 from rustray._base.system.documentation import docs_folder
 from rustray._base.text.command_line import Parser
 from rustray._base.wire.builds import BUILD, PYTHON
-from rustray._cli import clusters, runs, start, status, top
+from rustray._cli import clusters, run_commands, start, status, top
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -30,7 +30,7 @@ def shell_parser() -> Parser:
         "To begin, run 'rustray start'. Then call rustray.init(\"auto\") in Python."
         f"\n\nDocumentation:\n  {docs_folder()}",
     )
-    for module in (start, clusters, runs, status, top):
+    for module in (start, clusters, run_commands, status, top):
         module.add_commands(parser)
     return parser
 

@@ -1,4 +1,4 @@
-"""Records of the client core: objects, tasks and their states, and packed values."""
+"""Defines the records that the parts of a client share: objects, tasks and their states, and packed values."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from rustray._base.model.rows import HeadRow, LinkRow, ObjectRow, StoreRow
 from rustray._base.text import byte_size, bytes_of, duration
 from rustray._base.text.colours import BLUE, DASHED, FAILED, GREEN, ORANGE, SKY, TRACK
 from rustray._base.text.health import FULL
-from rustray._dashboard.columns import (
+from rustray._dashboard.panel_tables import (
     BYTES,
     Bar,
     PanelTable,

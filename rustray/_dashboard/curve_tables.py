@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from rustray._base.model.previews import Preview
 from rustray._base.model.runs import Run
 from rustray._base.text import clock, colours
-from rustray._dashboard.columns import PanelTable, columns, count_value, note, values
 from rustray._dashboard.overview_tables import RUN_TARGET
+from rustray._dashboard.panel_tables import PanelTable, columns, count_value, note, values
 from rustray._dashboard.readers import AnswerReader
 from rustray._maps.preview.axes import LOG_RATIO
 

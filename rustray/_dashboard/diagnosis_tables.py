@@ -15,8 +15,10 @@ from rustray._base.text import byte_size, short_duration
 from rustray._base.text.colours import FAILED, GREEN, RUNNING, SUSPENDED, WAITING
 from rustray._base.text.names import Names
 from rustray._base.wire.messages.queries import ListActors, ListErrors, ListWorkerLoads, Querier
-from rustray._dashboard import runs
-from rustray._dashboard.columns import (
+from rustray._dashboard import run_views
+from rustray._dashboard.node_tables import NODE_TARGET, workers_value
+from rustray._dashboard.overview_tables import RUN_TARGET, end_of
+from rustray._dashboard.panel_tables import (
     UNKNOWN,
     ListRow,
     PanelTable,
@@ -31,8 +33,6 @@ from rustray._dashboard.columns import (
     short_node,
     values,
 )
-from rustray._dashboard.node_tables import NODE_TARGET, workers_value
-from rustray._dashboard.overview_tables import RUN_TARGET, end_of
 from rustray._dashboard.readers import Answers
 
 ROWS = 12
@@ -164,8 +164,8 @@ def details_html(query: Querier, target: str) -> str:
     """Return the details for a click. `target` identifies a run, a node, a task, an actor or a group of errors."""
     try:
         if target.startswith(RUN_TARGET):
-            view = runs.read_run(query, target.removeprefix(RUN_TARGET))
-            return view._repr_html_() if view else runs.GONE
+            view = run_views.read_run(query, target.removeprefix(RUN_TARGET))
+            return view._repr_html_() if view else run_views.GONE
         if target.startswith(NODE_TARGET):
             return _workers_html(query, target.removeprefix(NODE_TARGET))
         if is_id(target):

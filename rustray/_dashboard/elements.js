@@ -95,7 +95,7 @@ class Value {
   }
 }
 
-// A run or an error: see `ListRow` in `columns.py`.
+// A run or an error: see `ListRow` in `panel_tables.py`.
 class ListRow {
   constructor(onOpen) {
     this.texts = {

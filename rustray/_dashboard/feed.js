@@ -1,6 +1,6 @@
 // Arranges panels in a web page or notebook, and updates them. `scripts.py` joins this file with those that it uses.
 //
-// A message is {panel: table}: see `columns.py`. Tests and scripts can use these attributes:
+// A message is {panel: table}: see `panel_tables.py`. Tests and scripts can use these attributes:
 //
 // - data-rustray-panel: the name of a panel
 // - data-rustray-value: the key of a value above a plot. data-rustray-number is the value as a plain number.

@@ -40,11 +40,11 @@ from rustray._client.session import Session
 from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.local_health import restartable
 from rustray._dashboard.cluster_tables import cluster_table, gpus_table, store_table
-from rustray._dashboard.columns import SPAN_S, PanelTable
 from rustray._dashboard.curve_tables import CellCurves
 from rustray._dashboard.diagnosis_tables import errors_table, workers_table
 from rustray._dashboard.node_tables import POINT_S, events_table, health_table, nodes_table
 from rustray._dashboard.overview_tables import runs_table
+from rustray._dashboard.panel_tables import SPAN_S, PanelTable
 from rustray._dashboard.readers import (
     AnswerReader,
     Answers,

@@ -18,7 +18,7 @@ from rustray._base.text.health import (
     NodeState,
     listed,
 )
-from rustray._dashboard.columns import (
+from rustray._dashboard.panel_tables import (
     SPAN_S,
     UNKNOWN,
     Columns,

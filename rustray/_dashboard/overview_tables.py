@@ -9,7 +9,7 @@ from rustray._base.model.runs import Run, RunState, replaced_ids
 from rustray._base.text import short_duration, time_left
 from rustray._base.text.colours import DONE, FAILED, OF_RUNS, RUNNING
 from rustray._console.bars import task_counts
-from rustray._dashboard.columns import (
+from rustray._dashboard.panel_tables import (
     ListRow,
     PanelTable,
     count_value,
@@ -19,7 +19,7 @@ from rustray._dashboard.columns import (
     values,
 )
 from rustray._dashboard.readers import Answers, ProgressRow
-from rustray._dashboard.runs import summary
+from rustray._dashboard.run_views import summary
 from rustray._dashboard.task_tables import task_bar
 
 RUNS_SHOWN = 30

@@ -1,4 +1,4 @@
-// One panel: its values, its Bokeh plots or its list, and the details of a click. `columns.py` describes its table.
+// One panel: its values, its Bokeh plots or its list, and the details of a click. `panel_tables.py` describes its table.
 
 const SPANS = {
   "": { label: "2 min", seconds: 120 },

@@ -25,8 +25,8 @@ from rustray._cells.cell_client import report_runs
 from rustray._client.cancellation import unfinished_tasks
 from rustray._client.session import Session, current_or_none
 from rustray._console.cells import publish
-from rustray._dashboard.columns import PanelTable
 from rustray._dashboard.feed import Feed
+from rustray._dashboard.panel_tables import PanelTable
 from rustray._dashboard.plain_view import PLAIN_PANELS, plain_html, rows_of
 from rustray._integrations.ipykernel import is_hidden_batch_cell, is_interactive, kernel_connection_file
 from rustray._integrations.jupyter_sessions import dashboard_path

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from rustray._base.model.runs import ACTIVE_STATES
 from rustray._base.text.colours import CANCELLED, FAILED, ORANGE, TRACK
-from rustray._dashboard.columns import Columns, PanelTable
+from rustray._dashboard.panel_tables import Columns, PanelTable
 
 PLAIN_PANELS = ("health", "runs", "nodes")
 ROWS_SHOWN = 6

@@ -35,8 +35,8 @@ from bokeh.settings import settings
 from bokeh.transform import dodge
 
 from rustray._base.text.colours import BLUE, FAILED, GREY, LEVELS, ORANGE, SUSPENDED, TRACK
-from rustray._dashboard.columns import SPAN_S, PanelTable
 from rustray._dashboard.feed import PANELS, empty_table
+from rustray._dashboard.panel_tables import SPAN_S, PanelTable
 from rustray._dashboard.readers import STREAM_S
 from rustray._dashboard.resource_tables import BYTE_FORMAT, CHARTS, Chart
 from rustray._dashboard.task_tables import LEVEL_NAMES
@@ -99,7 +99,7 @@ def set_time_axis(plot: figure, span: float) -> None:
 
 
 def over_time(title: str, name: str, unit: str = "0[.]0a", height: int = 130) -> figure:
-    """Return an empty plot of the last SPAN_S seconds. `columns.axis` sets the value axis of the plot `name`.
+    """Return an empty plot of the last SPAN_S seconds. `panel_tables.axis` sets the value axis of the plot `name`.
 
     `unit` is a format of Bokeh's `NumeralTickFormatter`.
     """
@@ -158,9 +158,9 @@ def add_marks(plot: figure, source: Source) -> None:
 def bar_rows(title: str, name: str, sources: Sources, prefix: str, tooltip: Tooltip = ()) -> figure:
     """Return a plot with one thin horizontal bar per row, a name above it at the left, and details at the right.
 
-    `columns.plot_rows` sets the height of the plot `name`. The source "PREFIX_parts" has the columns "y", "left" and
-    "right" (from 0 to 1), "color", and the tooltip's columns. "PREFIX_rows" has "y", "name" and "details".
-    The rows of `columns.ranked_bars` can be clicked.
+    `panel_tables.plot_rows` sets the height of the plot `name`. The source "PREFIX_parts" has the columns "y", "left"
+    and "right" (from 0 to 1), "color", and the tooltip's columns. "PREFIX_rows" has "y", "name" and "details".
+    The rows of `panel_tables.ranked_bars` can be clicked.
     """
     parts, texts = (sources[f"{prefix}_{kind}".lstrip("_")] for kind in ("parts", "rows"))
     plot = bare_plot(

@@ -33,7 +33,7 @@ from rustray._base.text import pace_left
 from rustray._base.text.colours import Colours
 from rustray._base.text.health import ClusterHealth
 from rustray._base.text.names import Names
-from rustray._dashboard.columns import PanelTable
+from rustray._dashboard.panel_tables import PanelTable
 from rustray._dashboard.throughput import Throughput
 
 A_contra = TypeVar("A_contra", contravariant=True)

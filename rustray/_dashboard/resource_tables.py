@@ -10,7 +10,8 @@ from rustray._base.model.rows import Sample
 from rustray._base.text import byte_size, bytes_of, counted, rate_text
 from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, OLIVE, ORANGE, PURPLE, SKY, TRACK
 from rustray._base.text.health import SCOPES, ClusterHealth
-from rustray._dashboard.columns import (
+from rustray._dashboard.node_tables import event_marks, offered, sidebar_health
+from rustray._dashboard.panel_tables import (
     BYTES,
     COUNTS,
     SPAN_S,
@@ -28,7 +29,6 @@ from rustray._dashboard.columns import (
     three_digits,
     values,
 )
-from rustray._dashboard.node_tables import event_marks, offered, sidebar_health
 from rustray._dashboard.readers import Answers
 from rustray._storage.durable.notebooks import present_paths
 
@@ -43,7 +43,7 @@ def _task_rate(per_second: float) -> str:
 
 
 class Chart(NamedTuple):
-    """One chart. `column` is a field of `Usage`, `unit` is Bokeh's format of it, and `ends` are for `columns.axis`."""
+    """One chart. `column` is a field of `Usage`, `unit` is its Bokeh format, and `ends` are for its axis."""
 
     key: str
     label: str

@@ -14,8 +14,8 @@ from rustray._base.model.previews import Preview, Sample, is_not_finite
 from rustray._base.model.runs import RunningInput
 from rustray._base.text import byte_size, colours, duration
 from rustray._base.text.table import html_table
-from rustray._dashboard.columns import columns
-from rustray._dashboard.runs import RunView
+from rustray._dashboard.panel_tables import columns
+from rustray._dashboard.run_views import RunView
 from rustray._maps.preview.axes import Bin, is_logarithmic
 from rustray._maps.preview.cells import cell_text, input_name
 from rustray._maps.preview.charts import Chart, Glyph, chart_of, heat_map, notes_of

@@ -12,7 +12,8 @@ from rustray._base.model.rows import FunctionRow, LevelRow, numbers
 from rustray._base.text import duration, rate_text, short_duration
 from rustray._base.text.colours import CANCELLED, DONE, FAILED, GREY, LEVELS, RUNNING, SUSPENDED, WAITING
 from rustray._base.text.names import Names
-from rustray._dashboard.columns import (
+from rustray._dashboard.node_tables import event_marks
+from rustray._dashboard.panel_tables import (
     UNKNOWN,
     Bar,
     Columns,
@@ -34,7 +35,6 @@ from rustray._dashboard.columns import (
     stacked_bar,
     values,
 )
-from rustray._dashboard.node_tables import event_marks
 from rustray._dashboard.readers import Answers, ProgressRow, TaskBar, TaskTimeline
 
 LANES = 32

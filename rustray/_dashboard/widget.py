@@ -27,9 +27,9 @@ from IPython.display import display
 from rustray._base.errors import RustRayError, UnsupportedError
 from rustray._client.session import Session, current, is_connected
 from rustray._cluster.deploy import registry
-from rustray._dashboard.columns import PanelTable
 from rustray._dashboard.diagnosis_tables import details_html
 from rustray._dashboard.feed import IN_OVERVIEW, OVERVIEW, PANELS, Feed
+from rustray._dashboard.panel_tables import PanelTable
 from rustray._dashboard.picture import UNCONFIRMED_BYTES_PER_S, Picture
 from rustray._dashboard.plain_view import rows_of
 from rustray._dashboard.plots import bokehjs, items

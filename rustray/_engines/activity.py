@@ -24,7 +24,7 @@ from rustray._client import clock
 
 if TYPE_CHECKING:
     from rustray._engines.calls import EngineFunction
-    from rustray._engines.records import EngineNode
+    from rustray._engines.messages import EngineNode
 
 TASKS_S = 5.0
 """The number of tasks per second is an average over this time."""

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from rustray._base.text import amounts
 from rustray._engines import Engine
-from rustray._engines.records import EngineNode
+from rustray._engines.messages import EngineNode
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ import threading
 import distributed
 
 from rustray._engines import dask_programs, program_has_left
-from rustray._engines.records import OnRequest
+from rustray._engines.messages import OnRequest
 
 CHECK_S = 1.0
 """A worker that waits for a reply checks this often whether the program has left."""

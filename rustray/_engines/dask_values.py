@@ -21,7 +21,7 @@ import distributed
 
 from rustray._base.system.buffers import pickle_buffer
 from rustray._engines.dask_graphs import large_graphs
-from rustray._engines.records import Buffer, LargeValue, Sources
+from rustray._engines.messages import Buffer, LargeValue, Sources
 from rustray._pickling.hooks import OnArrival
 
 _lock = threading.RLock()

@@ -18,7 +18,7 @@ from rustray._engines import package
 from rustray._engines.dask_engine import DaskEngine
 from rustray._engines.dask_values import DaskValue
 from rustray._engines.hosted_actor import HostedActor
-from rustray._engines.records import FinalMessage, TaskRequest
+from rustray._engines.messages import FinalMessage, TaskRequest
 from rustray._engines.worker import open_channels, run_task, with_stored_values
 
 TURN_S = 10.0

@@ -18,8 +18,8 @@ from typing import Concatenate, ParamSpec, TypeVar
 from rustray._base.errors import RustRayError, SessionError
 from rustray._client.session import Session
 from rustray._engines import Engine
+from rustray._engines.messages import CallServer, Hello, ProgramTag, StartSync
 from rustray._engines.programs import remove_copy
-from rustray._engines.records import CallServer, Hello, ProgramTag, StartSync
 from rustray._file_sync.cleanup import remove_unused_copies
 from rustray._file_sync.file_server import ProjectFileServer
 from rustray._file_sync.machines import ForeignCluster, VersionTables

@@ -13,7 +13,7 @@ from rustray._client.objects import ObjectTable, entries_of
 from rustray._client.records import BLOCK, ERROR, VALUE, Entry, Task, small_value
 from rustray._client.tasks import results_of, unpack_result
 from rustray._engines import Engine
-from rustray._engines.records import (
+from rustray._engines.messages import (
     Buffer,
     EngineJob,
     FinalMessage,

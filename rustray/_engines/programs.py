@@ -27,7 +27,7 @@ from rustray._client.project import ProjectLink, ProjectState
 from rustray._client.records import Running
 from rustray._engines import Engine
 from rustray._engines.channel import EngineChannel
-from rustray._engines.records import CallServer, Hello, Note, ProgramTag, StartSync
+from rustray._engines.messages import CallServer, Hello, Note, ProgramTag, StartSync
 from rustray._file_sync import files
 from rustray._file_sync.cleanup import KEEP_FILE, remove_copy_of_program
 from rustray._file_sync.copies import ProjectCopy

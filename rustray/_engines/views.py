@@ -7,7 +7,7 @@ import threading
 import weakref
 
 from rustray._base.system.memory import memory_file, memory_folder
-from rustray._engines.records import Native
+from rustray._engines.messages import Native
 from rustray._storage.store.copy_on_write import private_view
 
 MIN_BYTES = 8 << 20

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import rustray._cli as cli
-from rustray._cli import runs as runs_command
+from rustray._cli import run_commands
 from rustray.testing import Cluster
 from tests.conftest import folder_until_exit
 from tests.support import ROOT, eventually, run_program, rustray_command, ticks
@@ -235,13 +235,13 @@ def test_a_shell_waits_for_the_end_of_a_map(
     gate = notebook.make_gate(tmp_path / "gate")
     cell = notebook.start("%%remote --map -o night\nfor n in range(3):\n    _ = gate.wait()\n    n")
     eventually(lambda: "night" in rustray_command("runs"))
-    wait = runs_command._wait
+    wait = run_commands._wait
 
     def open_gate_and_wait(*arguments: object) -> object:
         gate.open()
         return wait(*arguments)
 
-    monkeypatch.setattr(runs_command, "_wait", open_gate_and_wait)
+    monkeypatch.setattr(run_commands, "_wait", open_gate_and_wait)
     assert cli.main(["runs", "night", "--wait"]) == 0
     assert "3 of 3 done" in capsys.readouterr().out
     assert not notebook.finish(cell).error

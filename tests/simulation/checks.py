@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from rustray._base.model import ids
 from rustray._client.actors import ActorChannel
 from rustray._client.records import Task
-from rustray._cluster.head import records
+from rustray._cluster.head import state_records
 from rustray._cluster.head.control_plane import Head
 from rustray._cluster.scheduler import events
 from tests.simulation.clients import error_text
@@ -297,13 +297,15 @@ class Checks:
             place = f"incarnation {record.incarnation}, on {record.node or '-'}"
             details = f"actor {record.id.hex()} is {record.state}, {place}"
             hosts = hosting.pop(record.id, [])
-            if record.state == records.DEAD:
+            if record.state == state_records.DEAD:
                 if hosts:
                     yield f"{details}, but runs on {hosts}"
                 continue
-            if record.state == records.ALIVE and hosts != [(record.node, record.incarnation)]:
+            if record.state == state_records.ALIVE and hosts != [(record.node, record.incarnation)]:
                 yield f"{details}, but runs on {hosts}"
-            if record.state != records.ALIVE and (record.complete or record.state != records.PENDING):
+            if record.state != state_records.ALIVE and (
+                record.complete or record.state != state_records.PENDING
+            ):
                 yield f"{details}, but does not become alive ({hosts})"
             owner = ids.owner_of(record.id)
             if not record.detached and owner not in self._clients():
@@ -343,7 +345,9 @@ class Checks:
 
 
 def _has_detached(head: Head, job: int) -> bool:
-    return any(a.job == job and a.detached and a.state != records.DEAD for a in head.state.actors.values())
+    return any(
+        a.job == job and a.detached and a.state != state_records.DEAD for a in head.state.actors.values()
+    )
 
 
 def _hex(numbers: Any) -> list[str]:

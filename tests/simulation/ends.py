@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from rustray._client.records import Task
-from rustray._cluster.head import records
+from rustray._cluster.head import state_records
 from rustray._cluster.head.control_plane import Head
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class Ends:
             return  # a call may be lost with a head or a node
         for (client, number), (actor, submitted) in self._calls.items():
             record = head.state.actors.get(actor)
-            has_lasted = record is not None and record.state == records.ALIVE and not record.incarnation
+            has_lasted = record is not None and record.state == state_records.ALIVE and not record.incarnation
             is_handed_over = (
                 self._ended.get(client, 0.0) > max(submitted, self._constructed.get(actor, 0.0)) + HAND_OVER_S
             )

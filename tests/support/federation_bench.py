@@ -9,7 +9,14 @@ from rustray._base.model.ids import make_object_id, node_client
 from rustray._base.wire.messages.client_node import Allocated
 from rustray._storage.store.allocator import MIB
 from rustray._storage.store.ledger import ObjectLedger
-from rustray._storage.store.records import Action, CreateSegment, DropSegment, Pull, SendToClient, SendToNode
+from rustray._storage.store.ledger_entries import (
+    Action,
+    CreateSegment,
+    DropSegment,
+    Pull,
+    SendToClient,
+    SendToNode,
+)
 from tests.support.ledger_checks import check_ledger
 
 A1, A2 = node_client(1) + 1, node_client(1) + 2

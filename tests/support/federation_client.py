@@ -6,7 +6,7 @@ from collections import Counter, deque
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.model.ids import make_object_id
-from rustray._storage.store.records import IN_BLOCK, STORE_FULL, Deliver
+from rustray._storage.store.ledger_entries import IN_BLOCK, STORE_FULL, Deliver
 
 if TYPE_CHECKING:
     from tests.support.federation_node import NodeSim

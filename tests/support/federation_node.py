@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from rustray._base.model.ids import node_client
 from rustray._storage.store.allocator import MIB, PAGE
 from rustray._storage.store.ledger import ObjectLedger
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     LOST,
     UNKNOWN,
     Action,

@@ -8,8 +8,7 @@ from rustray._base.model.resources import CPU
 from rustray._cluster.scheduler.core import Scheduler
 from rustray._cluster.scheduler.dispatch import can_resume, exceeds_limit
 from rustray._cluster.scheduler.ledger import Ledger
-from rustray._cluster.scheduler.placement import fits_now
-from rustray._cluster.scheduler.records import (
+from rustray._cluster.scheduler.ledger_entries import (
     GUARANTEED,
     HELD,
     LENT,
@@ -21,6 +20,7 @@ from rustray._cluster.scheduler.records import (
     Node,
     dominant_share,
 )
+from rustray._cluster.scheduler.placement import fits_now
 
 
 def check(scheduler: Scheduler) -> None:

@@ -7,8 +7,7 @@ from collections import Counter
 from rustray._base.model.ids import is_node
 from rustray._storage.store.allocator import Allocator
 from rustray._storage.store.ledger import ObjectLedger
-from rustray._storage.store.object_table import StoreTable
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     BLOCK,
     INLINE,
     LOCAL,
@@ -22,6 +21,7 @@ from rustray._storage.store.records import (
     Segment,
     StoredObject,
 )
+from rustray._storage.store.object_table import StoreTable
 from rustray._storage.store.remote_copies import MAX_OFFERS
 from rustray._storage.store.space import Space
 

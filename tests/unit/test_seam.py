@@ -13,7 +13,7 @@ import cloudpickle
 import pytest
 
 from rustray._base.wire.messages.tasks import Call, Plain
-from rustray._engines.records import ReplyAddress, TaskRequest
+from rustray._engines.messages import ReplyAddress, TaskRequest
 from tests.support import ROOT
 from tests.support.leases import Bench
 from tests.support.task_invariants import checked_locks

@@ -157,7 +157,7 @@ class WorkerLoad(TypedDict):
 
 
 class ActorRow(TypedDict):
-    """See `head.records.ActorRecord`."""
+    """See `head.state_records.ActorRecord`."""
 
     id: str
     job: int
@@ -180,7 +180,7 @@ class ActorRow(TypedDict):
 
 
 class JobRow(TypedDict):
-    """See `head.records.JobRecord`."""
+    """See `head.state_records.JobRecord`."""
 
     id: int
     client: ClientNumber

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from rustray._base.metrics.runs import LOST
+from rustray._base.metrics.run_log import LOST
 from rustray._base.model.runs import Run, RunUsage
 from rustray._cells.nests.parts import NestRecord, Part
 from rustray._storage.durable.runs import VALUES, RunFolder, RunStore, StoredRun, read_all

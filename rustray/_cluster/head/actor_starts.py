@@ -13,10 +13,10 @@ from rustray._base.model.ids import NO_CLIENT, NO_JOB, JobNumber, LeaseNumber
 from rustray._base.model.resources import Resources
 from rustray._base.wire.messages.node_head import ActorProcess, StartActor
 from rustray._base.wire.messages.specs import ActorSpec
-from rustray._cluster.head import commands, records
+from rustray._cluster.head import commands, state_records
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared, Then
 from rustray._cluster.head.jobs import Jobs
-from rustray._cluster.head.records import ActorResult
+from rustray._cluster.head.state_records import ActorResult
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.events import Constraint
 
@@ -106,7 +106,9 @@ class ActorStarts(HeadPart):
 
     def _must_wait_for_tasks(self, actor: bytes) -> bool:
         """A new actor must not take the last slot that waiting tasks can use, because it could keep it forever."""
-        return self._state.actors[actor].state == records.PENDING and self._status.takes_last_capacity(actor)
+        return self._state.actors[actor].state == state_records.PENDING and self._status.takes_last_capacity(
+            actor
+        )
 
     def _demand_later(self, actor: bytes, delay_s: float) -> None:
         self._paused[actor] = end = self._now() + delay_s
@@ -124,7 +126,7 @@ class ActorStarts(HeadPart):
         if record is None:
             return False
         is_exiting = self._exits.get(actor, ("", -1))[1] == record.incarnation
-        return actor in self._ending or is_exiting or record.state == records.ALIVE
+        return actor in self._ending or is_exiting or record.state == state_records.ALIVE
 
     # -- starting --------------------------------------------------------------------------------------
 
@@ -137,7 +139,7 @@ class ActorStarts(HeadPart):
         if self.may_be_alive(actor):
             self._postponed[actor] = grant
             return True
-        if record.state == records.DEAD:
+        if record.state == state_records.DEAD:
             # One command has ended several actors. `remove` will be called for this actor.
             self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
             self._step(events.LeaseReturned(grant.lease))

@@ -19,11 +19,11 @@ from rustray._base.wire.codec import from_plain, to_plain
 from rustray._base.wire.messages import Dispatcher, client_node, node_head
 from rustray._base.wire.messages.queries import DescribeActor, FoundActor, ReplaceActorCode
 from rustray._base.wire.messages.specs import ActorSpec
-from rustray._cluster.head import commands, records
+from rustray._cluster.head import commands, state_records
 from rustray._cluster.head.actor_starts import ActorStarts, actor_event
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, refusal
 from rustray._cluster.head.jobs import Jobs
-from rustray._cluster.head.records import ActorResult, Result
+from rustray._cluster.head.state_records import ActorResult, Result
 
 log = logging.getLogger(__name__)
 
@@ -84,7 +84,7 @@ class ActorRegistry(HeadPart):
                 raise refusal(f"Actor {spec['name']} cannot be created", result)
             if message.request:
                 answer(FoundActor(actor, spec["handle"]))
-            if actor in self.specs or self._state.actors[actor].state == records.DEAD:
+            if actor in self.specs or self._state.actors[actor].state == state_records.DEAD:
                 return  # the message was sent again
             self.add(actor, job, spec)
             link = self._nodes.by_name.get(node)
@@ -143,7 +143,7 @@ class ActorRegistry(HeadPart):
     def on_infeasible(self, actor: bytes, text: str) -> None:
         """The actor has no process, and it fits on no node."""
         record = self._state.actors.get(actor)
-        if record is None or record.state == records.DEAD:
+        if record is None or record.state == state_records.DEAD:
             return
         if record.incarnation:
             self.fail(actor, f"{record.cause}, and it cannot be started again: {text}", restart=False)
@@ -186,7 +186,7 @@ class ActorRegistry(HeadPart):
             return
 
         def alive(result: Result) -> None:
-            if record.state != records.ALIVE or (record.node, record.worker) != (node, worker):
+            if record.state != state_records.ALIVE or (record.node, record.worker) != (node, worker):
                 # The actor has died since, or an earlier leader had started this process.
                 self._nodes.to_node(node, node_head.StopActor(actor, "kill", REPLACED))
             elif "error" not in result:
@@ -202,7 +202,7 @@ class ActorRegistry(HeadPart):
                 self.on_creator_ended(self._state.actors[actor])
         self._callers.on_client_gone(client)
 
-    def on_creator_ended(self, record: records.ActorRecord) -> None:
+    def on_creator_ended(self, record: state_records.ActorRecord) -> None:
         """End an actor whose creator has ended.
 
         Detached actors continue. If the constructor's arguments are not known yet, they may still arrive.
@@ -239,13 +239,13 @@ class ActorRegistry(HeadPart):
             self._starts.pause(actor)
             return
         record = self._state.actors.get(actor)
-        if record is not None and record.state == records.ALIVE and worker not in (0, record.worker):
+        if record is not None and record.state == state_records.ALIVE and worker not in (0, record.worker):
             return  # the actor has another process
         if record is not None and record.incarnation == incarnation:
             self._starts.backoff.on_death(actor, self._now())
         cause = message.cause if kind == ExitKind.ACTOR_KILLED else f"its worker {message.cause}"
         ending = WorkerExit(kind, cause, message.details)
-        if record is not None and record.state != records.DEAD:
+        if record is not None and record.state != state_records.DEAD:
             self._callers.last_exits[actor] = ending
         self.fail(actor, ending.text, restart=kind != ExitKind.JOB_ENDED, incarnation=incarnation)
 
@@ -256,14 +256,14 @@ class ActorRegistry(HeadPart):
         record = self._state.actors.get(actor)
         if record is None:
             return
-        if record.state == records.DEAD:
+        if record.state == state_records.DEAD:
             # The actor may have exited by itself, and its last calls may still be running. Its node is no longer known.
             self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
             return
 
         def killed(result: ActorResult) -> None:
             if "error" not in result:
-                if result["state"] == records.RESTARTING:  # a node runs it, or may be starting it
+                if result["state"] == state_records.RESTARTING:  # a node runs it, or may be starting it
                     self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
                 self.after_failure(actor, kill=True)
 
@@ -273,9 +273,9 @@ class ActorRegistry(HeadPart):
         """No process has a handle to the actor. It ends after its current calls, unless it is detached."""
         actor = message.actor
         record = self._state.actors.get(actor)
-        if record is None or record.state == records.DEAD or record.detached:
+        if record is None or record.state == state_records.DEAD or record.detached:
             return
-        was_alive = record.state == records.ALIVE
+        was_alive = record.state == state_records.ALIVE
         node = record.node
 
         def ended(result: Result) -> None:
@@ -297,7 +297,7 @@ class ActorRegistry(HeadPart):
         With `stop`, its process is stopped if it still runs.
         """
         record = self._state.actors.get(actor)
-        if record is None or record.state == records.DEAD:
+        if record is None or record.state == state_records.DEAD:
             return
 
         def failed(result: Result) -> None:
@@ -312,7 +312,7 @@ class ActorRegistry(HeadPart):
     def after_failure(self, actor: bytes, stop: bool = True, kill: bool = False) -> None:
         """Notify the callers, after the replicated state shows that the actor restarts or is dead."""
         record = self._state.actors.get(actor)
-        if record is not None and record.state == records.RESTARTING:
+        if record is not None and record.state == state_records.RESTARTING:
             self._callers.on_restarting(record)
             self._starts.start_postponed(actor)
         elif actor in self.specs:
@@ -339,7 +339,7 @@ class ActorRegistry(HeadPart):
     def restore(self) -> None:
         """Add the actors of the replicated state."""
         for record in list(self._state.actors.values()):
-            if record.state == records.DEAD:
+            if record.state == state_records.DEAD:
                 continue
             try:
                 spec = from_plain(disk_format.decode(record.spec), ActorSpec)
@@ -361,17 +361,17 @@ class ActorRegistry(HeadPart):
         for actor, worker, incarnation in report.actors:
             workers[actor] = worker
             record = self._state.actors.get(actor)
-            if record is None or record.state == records.DEAD or record.incarnation != incarnation:
+            if record is None or record.state == state_records.DEAD or record.incarnation != incarnation:
                 link.send(node_head.StopActor(actor, "kill", REPLACED))
             elif actor in self._starts.unreported:
                 self._starts.demand(actor)
         for record in list(self._state.actors.values()):
-            if record.state == records.ALIVE and record.node == link.name:
+            if record.state == state_records.ALIVE and record.node == link.name:
                 if workers.get(record.id) == record.worker:
                     self._callers.connect_waiting(record)
                 else:
                     self._starts.demand(record.id)  # its process has ended, and the node will report how
-            if record.state == records.DEAD:
+            if record.state == state_records.DEAD:
                 if record.detached and record.job in link.jobs:
                     # The node may not know that the actor is dead.
                     link.send(node_head.ForgetActor(record.id))
@@ -384,7 +384,7 @@ class ActorRegistry(HeadPart):
         """All nodes have reported. Start the actors that no node runs, and end the actors whose creator has ended."""
         members = self._state.member_numbers()
         for record in list(self._state.actors.values()):
-            if record.state != records.DEAD and ids.owner_node_of(record.id) not in members:
+            if record.state != state_records.DEAD and ids.owner_node_of(record.id) not in members:
                 self.on_creator_ended(record)
         self._start_unreported()
 
@@ -396,13 +396,13 @@ class ActorRegistry(HeadPart):
     def _start_unreported(self) -> None:
         for actor in list(self._starts.unreported):
             record = self._state.actors.get(actor)
-            if record is not None and record.state in (records.PENDING, records.RESTARTING):
+            if record is not None and record.state in (state_records.PENDING, state_records.RESTARTING):
                 self._starts.on_not_running(actor)
 
     def end_created_on(self, number: int) -> None:
         """A node was lost. End the actors that its clients created."""
         for record in list(self._state.actors.values()):
-            if record.state != records.DEAD and ids.owner_node_of(record.id) == number:
+            if record.state != state_records.DEAD and ids.owner_node_of(record.id) == number:
                 self.on_creator_ended(record)
 
 
@@ -436,16 +436,16 @@ class ActorCallers(HeadPart):
         record = self._state.actors.get(actor)
         if record is None:
             self._unknown.setdefault(actor, (self._now(), set()))[1].add(client)
-        elif record.state == records.DEAD:
+        elif record.state == state_records.DEAD:
             self._send_dead(client, actor)
-        elif record.state == records.ALIVE and record.worker != message.lost:
+        elif record.state == state_records.ALIVE and record.worker != message.lost:
             self._connect(client, record)
         else:
             self._waiting[actor].add(client)
-            if record.state == records.RESTARTING:
+            if record.state == state_records.RESTARTING:
                 self._send_restarting(client, record)
 
-    def _connect(self, client: ClientNumber, record: records.ActorRecord) -> None:
+    def _connect(self, client: ClientNumber, record: state_records.ActorRecord) -> None:
         link = self._nodes.by_name.get(record.node)
         if link is None:
             self._waiting[record.id].add(client)  # until the node joins again, or the actor restarts
@@ -454,7 +454,7 @@ class ActorCallers(HeadPart):
         self._connected[record.id].add(client)
         link.send(node_head.ConnectCaller(client, record.id))
 
-    def connect_waiting(self, record: records.ActorRecord) -> None:
+    def connect_waiting(self, record: state_records.ActorRecord) -> None:
         for client in sorted(self._waiting.get(record.id, ())):
             self._connect(client, record)
 
@@ -474,7 +474,7 @@ class ActorCallers(HeadPart):
 
     # -- restarts and deaths ---------------------------------------------------------------------------
 
-    def on_restarting(self, record: records.ActorRecord) -> None:
+    def on_restarting(self, record: state_records.ActorRecord) -> None:
         """The process of the actor has ended. Its callers wait for the next one."""
         clients = self._connected.get(record.id, set())
         self._connected[record.id] = set()
@@ -501,7 +501,7 @@ class ActorCallers(HeadPart):
         if len(self._errors) > ERRORS_KEPT:
             del self._errors[next(iter(self._errors))]
 
-    def _send_restarting(self, client: ClientNumber, record: records.ActorRecord) -> None:
+    def _send_restarting(self, client: ClientNumber, record: state_records.ActorRecord) -> None:
         summary = record.cause
         if (ending := self.last_exits.get(record.id)) is not None and ending.text == record.cause:
             summary = ending.cause

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Concatenate, Generic, NamedTuple, ParamSpec, T
 
 from rustray._base.model.ids import NO_CLIENT, NO_NODE, ClientNumber, JobNumber, NodeNumber
 from rustray._base.wire.messages.specs import JobOptions
-from rustray._cluster.head import records
-from rustray._cluster.head.records import (
+from rustray._cluster.head import state_records
+from rustray._cluster.head.state_records import (
     ActorRecord,
     ActorResult,
     AddNodeResult,
@@ -169,13 +169,13 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
     for actor in [
         candidate
         for candidate in state.actors.values()
-        if candidate.state == records.ALIVE and candidate.node == node
+        if candidate.state == state_records.ALIVE and candidate.node == node
     ]:
         _restart_or_end(state, actor, reason)
-        result["restarting" if actor.state == records.RESTARTING else "dead"].append(actor.id)
+        result["restarting" if actor.state == state_records.RESTARTING else "dead"].append(actor.id)
     result["rescheduling"] = [group.id for group in state.groups.values() if node in group.nodes]
     for group in map(state.groups.__getitem__, result["rescheduling"]):
-        group.state = records.RESCHEDULING
+        group.state = state_records.RESCHEDULING
         group.cause = reason
         group.nodes = ["" if name == node else name for name in group.nodes]
     _mark_finished(state.nodes, state.removed_nodes, node, REMOVED_NODES_KEPT)
@@ -209,7 +209,7 @@ def start_job(
 ) -> StartJobResult:
     """A driver has connected. Submit the command with an id (`Command.once`), so that a repetition has no effect.
 
-    Without a namespace, the job gets its own: "job-N". For the other fields see `records.JobRecord`.
+    Without a namespace, the job gets its own: "job-N". For the other fields see `state_records.JobRecord`.
 
     -> {"job": its number, "namespace": its namespace}.
     """
@@ -245,7 +245,7 @@ def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -
     killed = [
         actor
         for actor in state.actors.values()
-        if actor.job == job and not actor.detached and actor.state != records.DEAD
+        if actor.job == job and not actor.detached and actor.state != state_records.DEAD
     ]
     for actor in killed:
         _end_actor(state, actor, reason)
@@ -344,7 +344,7 @@ def actor_arguments(state: ClusterState, actor: bytes, arguments: bytes) -> Resu
     record = state.actors.get(actor)
     if record is None:
         raise CommandRefused("unknown_actor", f"there is no actor {actor.hex()}")
-    if record.state == records.DEAD:
+    if record.state == state_records.DEAD:
         raise CommandRefused("illegal_transition", f"actor {actor.hex()} is dead: {record.cause}")
     if not record.complete:
         record.complete = True
@@ -356,7 +356,7 @@ def actor_arguments(state: ClusterState, actor: bytes, arguments: bytes) -> Resu
 def replace_actor_spec(state: ClusterState, actor: bytes, spec: bytes) -> Result:
     """The actor has taken new code. `spec` includes the arguments of the constructor."""
     record = state.actors.get(actor)
-    if record is None or record.state == records.DEAD:
+    if record is None or record.state == state_records.DEAD:
         raise CommandRefused("unknown_actor", f"there is no living actor {actor.hex()}")
     record.spec = spec
     record.arguments = b""
@@ -368,9 +368,9 @@ def actor_alive(
     state: ClusterState, actor: bytes, incarnation: int, node: str, worker: ClientNumber, pid: int
 ) -> Result:
     """The constructor has returned in this process."""
-    record = _find_actor(state, actor, records.ALIVE, incarnation)
+    record = _find_actor(state, actor, state_records.ALIVE, incarnation)
     _member_node(state, node)
-    record.state = records.ALIVE
+    record.state = state_records.ALIVE
     record.node = node
     record.worker = worker
     record.pid = pid
@@ -385,7 +385,7 @@ def actor_failed(
 
     -> {"state": "RESTARTING" or "DEAD", "incarnation": the next or the last one}.
     """
-    record = _find_actor(state, actor, records.DEAD, incarnation)
+    record = _find_actor(state, actor, state_records.DEAD, incarnation)
     _restart_or_end(state, record, cause, restart)
     return {"state": record.state, "incarnation": record.incarnation}
 
@@ -393,7 +393,7 @@ def actor_failed(
 @command(upkeep=1 / 4)
 def kill_actor(state: ClusterState, actor: bytes, cause: str, no_restart: bool = True) -> ActorResult:
     """Kill the current incarnation. -> the same result as `actor_failed`."""
-    record = _find_actor(state, actor, records.DEAD, None)
+    record = _find_actor(state, actor, state_records.DEAD, None)
     _restart_or_end(state, record, cause, not no_restart)
     return {"state": record.state, "incarnation": record.incarnation}
 
@@ -406,7 +406,7 @@ def _find_actor(state: ClusterState, actor: bytes, new_state: str, incarnation: 
     if incarnation is not None and incarnation != record.incarnation:
         text = f"actor {actor.hex()} has incarnation {record.incarnation}, not {incarnation}"
         raise CommandRefused("stale_incarnation", text)
-    if new_state not in records.TRANSITIONS[record.state]:
+    if new_state not in state_records.TRANSITIONS[record.state]:
         text = f"actor {actor.hex()} is {record.state} and cannot become {new_state}: {record.cause}"
         raise CommandRefused("illegal_transition", text)
     return record
@@ -418,7 +418,7 @@ def _restart_or_end(state: ClusterState, actor: ActorRecord, cause: str, restart
     if not may_restart:
         _end_actor(state, actor, cause)
         return
-    actor.state = records.RESTARTING
+    actor.state = state_records.RESTARTING
     actor.cause = cause
     actor.restarts += 1
     actor.incarnation += 1
@@ -429,7 +429,7 @@ def _restart_or_end(state: ClusterState, actor: ActorRecord, cause: str, restart
 
 def _end_actor(state: ClusterState, actor: ActorRecord, cause: str) -> None:
     """The actor is dead. Its placement groups end, and so does its job if this was the last detached actor."""
-    actor.state = records.DEAD
+    actor.state = state_records.DEAD
     actor.cause = cause
     actor.node = ""
     actor.worker = NO_CLIENT
@@ -464,7 +464,7 @@ def create_group(
     namespace: str = "",
     detached: bool = False,
 ) -> Result:
-    """Create a placement group in the state PENDING. For the fields see `records.GroupRecord`.
+    """Create a placement group in the state PENDING. For the fields see `state_records.GroupRecord`.
 
     The error "name_taken" also returns the existing "group".
 
@@ -507,13 +507,13 @@ def create_group(
 def group_placed(state: ClusterState, group: bytes, nodes: Sequence[str]) -> Result:
     """The scheduler has found a node for each bundle. The group is CREATED."""
     record = _find_group(state, group)
-    if record.state == records.REMOVED:
+    if record.state == state_records.REMOVED:
         raise CommandRefused(
             "illegal_transition", f"placement group {group.hex()} was removed: {record.cause}"
         )
     for node in nodes:
         _member_node(state, node)
-    record.state = records.CREATED
+    record.state = state_records.CREATED
     record.cause = ""
     record.nodes = list(nodes)
     return {}
@@ -523,7 +523,7 @@ def group_placed(state: ClusterState, group: bytes, nodes: Sequence[str]) -> Res
 def remove_group(state: ClusterState, group: bytes, cause: str) -> RemoveGroupResult:
     """Remove a placement group. -> {"removed": False if it was removed before}."""
     record = _find_group(state, group)
-    if record.state == records.REMOVED:
+    if record.state == state_records.REMOVED:
         return {"removed": False}
     _remove_group(state, record, cause)
     return {"removed": True}
@@ -537,7 +537,7 @@ def _find_group(state: ClusterState, group: bytes) -> GroupRecord:
 
 
 def _remove_group(state: ClusterState, group: GroupRecord, cause: str) -> None:
-    group.state = records.REMOVED
+    group.state = state_records.REMOVED
     group.cause = cause
     group.nodes = [""] * len(group.bundles)
     if group.name:
@@ -552,7 +552,7 @@ def _remove_groups_of(state: ClusterState, job: JobNumber, actor: bytes, cause: 
             group.job == job
             and group.actor == actor
             and not group.detached
-            and group.state != records.REMOVED
+            and group.state != state_records.REMOVED
         ):
             _remove_group(state, group, cause)
             state.groups_removed.append(group.id)

@@ -29,8 +29,8 @@ from rustray._base.wire.messages.directions import Acknowledged, HeadToNode, Nod
 from rustray._base.wire.messages.node_head import StartJob, ToClient
 from rustray._base.wire.messages.specs import NodeSpec
 from rustray._cluster.head.commands import Command
-from rustray._cluster.head.records import Result, ResultT
 from rustray._cluster.head.state import ClusterState
+from rustray._cluster.head.state_records import Result, ResultT
 from rustray._cluster.scheduler.events import Event
 from rustray._cluster.scheduler.status import SchedulerStatus
 

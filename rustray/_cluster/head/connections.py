@@ -32,7 +32,7 @@ from rustray._cluster.head import nodes
 from rustray._cluster.head.commits import Log
 from rustray._cluster.head.control_plane import Head
 from rustray._cluster.head.metrics import History
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.state_records import Result
 
 if TYPE_CHECKING:
     from rustray._base.wire.channels import Channel

@@ -28,8 +28,8 @@ from rustray._cluster.head.metrics import History, NodeMetrics
 from rustray._cluster.head.nodes import NodeMembership
 from rustray._cluster.head.placement_groups import PlacementGroups
 from rustray._cluster.head.queries import Queries, RemoteQueries
-from rustray._cluster.head.records import Result
 from rustray._cluster.head.runs import Runs
+from rustray._cluster.head.state_records import Result
 from rustray._cluster.head.version_queries import NamedObjectPlacement, VersionQueries
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.core import Scheduler

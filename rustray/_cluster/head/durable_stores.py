@@ -8,7 +8,7 @@ from rustray._base.wire.messages import Dispatcher, node_head
 from rustray._base.wire.messages.queries import CommitVersions, LoadVersion
 from rustray._cluster.head import version_commands
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, Then
-from rustray._cluster.head.records import CommitResult, Result
+from rustray._cluster.head.state_records import CommitResult, Result
 from rustray._cluster.head.versions import Change, new_change
 
 CHECK_S = 1.0

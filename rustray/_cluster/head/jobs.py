@@ -15,9 +15,9 @@ from rustray._base.wire.messages import FieldError
 from rustray._base.wire.messages.client_node import MeasuredRunTimes, ProgramImports
 from rustray._base.wire.messages.node_head import EndJob, JobInfo, JobStarted, StartJob, WorkerMemory
 from rustray._base.wire.messages.specs import ClassSpec, JobOptions
-from rustray._cluster.head import commands, records
+from rustray._cluster.head import commands, state_records
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared, refusal
-from rustray._cluster.head.records import EndJobResult, StartJobResult
+from rustray._cluster.head.state_records import EndJobResult, StartJobResult
 from rustray._cluster.scheduler import events
 
 log = logging.getLogger(__name__)
@@ -132,7 +132,7 @@ class Jobs(HeadPart):
 
     def forget(self, job: JobNumber) -> None:
         """Remove an ended job and its classes from the scheduler, unless one of its actors is alive."""
-        living = (actor for actor in self._state.actors.values() if actor.state != records.DEAD)
+        living = (actor for actor in self._state.actors.values() if actor.state != state_records.DEAD)
         if job in self._ended and all(actor.job != job for actor in living):
             self._ended.discard(job)
             self._step(events.JobEnded(job))

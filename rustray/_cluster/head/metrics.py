@@ -13,7 +13,7 @@ from typing import NamedTuple, cast
 
 from rustray._base.metrics.errors import ErrorLog, LoggedGroup
 from rustray._base.metrics.functions import Functions, PackedMetrics
-from rustray._base.metrics.runs import LoggedRun, RunLog
+from rustray._base.metrics.run_log import LoggedRun, RunLog
 from rustray._base.metrics.task_events import FinishedTask, RunningTask, TaskEvents
 from rustray._base.metrics.usage_history import Buckets, UsageHistory
 from rustray._base.model.health import MAX_EVENTS, ClusterEvent

@@ -39,7 +39,7 @@ from rustray._cluster.head.commits import ConnectedNode, HeadPart, Send, Shared
 from rustray._cluster.head.jobs import Jobs
 from rustray._cluster.head.leases import Leases
 from rustray._cluster.head.metrics import NodeMetrics
-from rustray._cluster.head.records import AddNodeResult, NodeRecord, RemoveNodeResult, Result
+from rustray._cluster.head.state_records import AddNodeResult, NodeRecord, RemoveNodeResult, Result
 from rustray._cluster.scheduler import events
 
 SETTLE_S = 1.0

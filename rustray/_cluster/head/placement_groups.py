@@ -16,9 +16,9 @@ from rustray._base.model.rows import GroupRow
 from rustray._base.wire.messages import Dispatcher
 from rustray._base.wire.messages.queries import CreateGroup, FindGroup, FoundGroup, ListGroups, RemoveGroup
 from rustray._base.wire.messages.specs import GroupSpec
-from rustray._cluster.head import commands, records
+from rustray._cluster.head import commands, state_records
 from rustray._cluster.head.commits import HeadPart, Responder, refusal
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.state_records import Result
 from rustray._cluster.scheduler import events
 
 log = logging.getLogger(__name__)
@@ -30,7 +30,7 @@ class PlacementGroups(HeadPart):
     def restore(self) -> None:
         """Add the groups of the replicated state to the scheduler of a new leader, before it has any node."""
         for group in list(self._state.groups.values()):
-            if group.state == records.REMOVED:
+            if group.state == state_records.REMOVED:
                 self._step(events.PlacementGroupRemoved(group.id))
                 continue
             try:
@@ -40,7 +40,7 @@ class PlacementGroups(HeadPart):
                 cause = f"the new leader cannot read its description: {type(error).__name__}: {error}"
                 self._commits.submit(commands.remove_group(group.id, cause))
 
-    def _add(self, group: records.GroupRecord) -> None:
+    def _add(self, group: state_records.GroupRecord) -> None:
         self._step(
             events.PlacementGroupAdded(
                 group.id,
@@ -107,8 +107,8 @@ class PlacementGroups(HeadPart):
     def _list(self, query: ListGroups, answer: Responder) -> None:
         answer([self._row(group) for group in self._state.groups.values() if query.group in (None, group.id)])
 
-    def _row(self, group: records.GroupRecord) -> GroupRow:
-        is_waiting = group.state in (records.PENDING, records.RESCHEDULING)
+    def _row(self, group: state_records.GroupRecord) -> GroupRow:
+        is_waiting = group.state in (state_records.PENDING, state_records.RESCHEDULING)
         return {
             "id": group.id,
             "name": group.name,
@@ -133,5 +133,5 @@ def _refusal(spec: GroupSpec, result: Result) -> RustRayError:
     return refusal("The placement group cannot be created", result)
 
 
-def _amounts(group: records.GroupRecord) -> list[dict[str, float]]:
+def _amounts(group: state_records.GroupRecord) -> list[dict[str, float]]:
     return [{name: units / UNIT for name, units in bundle.items()} for bundle in group.bundles]

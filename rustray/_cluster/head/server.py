@@ -29,8 +29,8 @@ from rustray._cluster.head import commands
 from rustray._cluster.head.connections import NodeConnections
 from rustray._cluster.head.kept_pairs import KeptPairs, Pair, first_batch
 from rustray._cluster.head.metrics import SEND_EVERY_S, History
-from rustray._cluster.head.records import LeaderResult
 from rustray._cluster.head.state import ClusterState
+from rustray._cluster.head.state_records import LeaderResult
 
 if TYPE_CHECKING:
     from rustray._base.wire.channels import Channel, ChannelServer

@@ -19,7 +19,7 @@ from rustray._base.model.ids import JobNumber, NodeNumber
 from rustray._base.model.rows import GoneNodeRow
 from rustray._base.text.health import name_with_id, node_names
 from rustray._cluster.head import commands
-from rustray._cluster.head.records import (
+from rustray._cluster.head.state_records import (
     DEAD,
     REMOVED,
     ActorRecord,

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, cast
 from rustray._base.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, DurableRecord, DurableVersion, Write
 from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray._cluster.head.commands import command
-from rustray._cluster.head.records import CommandRefused, CommitResult, Result, SnapshotResult
+from rustray._cluster.head.state_records import CommandRefused, CommitResult, Result, SnapshotResult
 from rustray._cluster.head.versions import Change, ValueVersion, VersionIndex
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from rustray._base.wire.messages import Dispatcher, node_head, queries
 from rustray._cluster.head import version_commands
 from rustray._cluster.head.commits import HeadPart, Responder, Shared, refusal
 from rustray._cluster.head.durable_stores import DurableStores
-from rustray._cluster.head.records import CommitResult, Result, SnapshotResult
+from rustray._cluster.head.state_records import CommitResult, Result, SnapshotResult
 from rustray._cluster.head.versions import ValueVersion, new_change
 
 WAIT_S = 2.0

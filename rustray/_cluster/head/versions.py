@@ -27,7 +27,7 @@ from rustray._base.wire.messages.queries import (
     Selector,
 )
 from rustray._base.wire.messages.specs import Payload
-from rustray._cluster.head.records import CommandRefused, CommitResult
+from rustray._cluster.head.state_records import CommandRefused, CommitResult
 
 KEPT_VERSIONS = 10
 """Default number of versions that are kept of each name."""

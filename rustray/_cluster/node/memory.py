@@ -30,7 +30,7 @@ from rustray._cluster.node.clients import Clients, WorkerProcess
 from rustray._cluster.node.jobs import NodeTaskClasses
 from rustray._cluster.node.leases import WorkerLeases
 from rustray._cluster.node.worker_pool import WorkerPool
-from rustray._cluster.scheduler.records import SMALL_BYTES
+from rustray._cluster.scheduler.ledger_entries import SMALL_BYTES
 
 log = logging.getLogger(__name__)
 

@@ -24,7 +24,7 @@ from rustray._base.wire.messages.node_node import PullHello, StoreMessages
 from rustray._base.wire.messages.specs import ERROR_STATUS, Location
 from rustray._cluster.node.transfer import ObjectSender, Place, Puller
 from rustray._storage.store.ledger import ObjectLedger
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     OWNER_DIED,
     STORE_FULL,
     VALUE_LOST,

@@ -20,7 +20,7 @@ from math import inf
 from rustray._base.model.ids import ClientNumber
 from rustray._cluster.scheduler.events import DemandChanged, FunctionLimit, GpusChosen
 from rustray._cluster.scheduler.ledger import Ledger
-from rustray._cluster.scheduler.records import Job, Lease, SchedulingClass
+from rustray._cluster.scheduler.ledger_entries import Job, Lease, SchedulingClass
 from rustray._cluster.scheduler.victims import TURN_S
 
 

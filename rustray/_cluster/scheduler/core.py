@@ -20,11 +20,11 @@ from rustray._cluster.scheduler.dispatch import grant_free
 from rustray._cluster.scheduler.events import Action, Grant, Infeasible, Revoke
 from rustray._cluster.scheduler.job_times import JobTimes
 from rustray._cluster.scheduler.ledger import Ledger
+from rustray._cluster.scheduler.ledger_entries import REVOKED, SUSPENDED, Demand, Lease, Node, visible
 from rustray._cluster.scheduler.memory import MemoryPlanner
 from rustray._cluster.scheduler.placement_groups import ScheduledGroups
 from rustray._cluster.scheduler.preemption import Preemption
 from rustray._cluster.scheduler.reclaim import Reclaimer
-from rustray._cluster.scheduler.records import REVOKED, SUSPENDED, Demand, Lease, Node, visible
 from rustray._cluster.scheduler.status import SchedulerStatus
 
 _PERIODIC = frozenset((events.Tick, events.Recovered))

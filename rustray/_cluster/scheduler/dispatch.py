@@ -11,9 +11,17 @@ from itertools import islice
 from rustray._base.model.resources import CPU
 from rustray._cluster.scheduler.events import ANYWHERE
 from rustray._cluster.scheduler.ledger import Ledger
+from rustray._cluster.scheduler.ledger_entries import (
+    GUARANTEED,
+    NOTHING,
+    Demand,
+    Lease,
+    Node,
+    Reservation,
+    Shape,
+)
 from rustray._cluster.scheduler.placement import fits_now
 from rustray._cluster.scheduler.ranked import Rank
-from rustray._cluster.scheduler.records import GUARANTEED, NOTHING, Demand, Lease, Node, Reservation, Shape
 
 SUSPENDED_COMPARED = 8
 """Maximum number of suspended workers that are compared to find the most urgent one of a node. The workers that were

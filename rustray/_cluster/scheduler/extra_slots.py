@@ -12,8 +12,8 @@ from rustray._base.model.resources import CPU, UNIT
 from rustray._cluster.scheduler.dispatch import exceeds_limit
 from rustray._cluster.scheduler.fairness import LOWEST, has_short_tasks
 from rustray._cluster.scheduler.ledger import Ledger
+from rustray._cluster.scheduler.ledger_entries import Demand, Lease, Node, SchedulingClass
 from rustray._cluster.scheduler.placement import could_run
-from rustray._cluster.scheduler.records import Demand, Lease, Node, SchedulingClass
 
 EXTRA_SLOTS = 2
 CPUS_PER_EXTRA_SLOT = 8

@@ -34,9 +34,9 @@ from math import inf
 
 from rustray._base.model.resources import CPU, Resources
 from rustray._cluster.scheduler.events import ANYWHERE
+from rustray._cluster.scheduler.ledger_entries import Job, Node, SchedulingClass, Shape
 from rustray._cluster.scheduler.placement import Nodes
 from rustray._cluster.scheduler.ranked import RankedQueue
-from rustray._cluster.scheduler.records import Job, Node, SchedulingClass, Shape
 
 ALLOTMENTS = (0.02, 0.2, 2.0, inf)
 """Lease-seconds that a class can use at each level. A class starts at the first level that fits its expected run

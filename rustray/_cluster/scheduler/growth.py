@@ -15,8 +15,8 @@ from rustray._base.model.launches import (
 )
 from rustray._base.model.resources import GPU, MEMORY, UNIT, meets
 from rustray._cluster.scheduler.ledger import Ledger
+from rustray._cluster.scheduler.ledger_entries import Demand, Shape, visible
 from rustray._cluster.scheduler.placement_groups import ScheduledGroups
-from rustray._cluster.scheduler.records import Demand, Shape, visible
 
 LARGER = 1.1
 """A larger node has at least this many times the memory. Machines of one type differ by a little."""

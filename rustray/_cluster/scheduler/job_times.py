@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from rustray._base.model.launches import FRESH_JOB_S, LABEL, SILENT_S, Launch, choose_launcher, needed_s
 from rustray._cluster.scheduler.growth import slots_of
 from rustray._cluster.scheduler.ledger import Ledger
-from rustray._cluster.scheduler.records import Node, SchedulingClass
+from rustray._cluster.scheduler.ledger_entries import Node, SchedulingClass
 
 
 @dataclass(eq=False, slots=True)

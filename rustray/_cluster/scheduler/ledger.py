@@ -31,9 +31,7 @@ from rustray._cluster.scheduler.events import (
     Suspend,
 )
 from rustray._cluster.scheduler.fairness import JobShares, Levels
-from rustray._cluster.scheduler.placement import Nodes
-from rustray._cluster.scheduler.queues import TURN_DELAY, DemandQueues, RevocableLeases
-from rustray._cluster.scheduler.records import (
+from rustray._cluster.scheduler.ledger_entries import (
     HELD,
     NOTHING,
     REVOKED,
@@ -48,6 +46,8 @@ from rustray._cluster.scheduler.records import (
     Shape,
     memory_need,
 )
+from rustray._cluster.scheduler.placement import Nodes
+from rustray._cluster.scheduler.queues import TURN_DELAY, DemandQueues, RevocableLeases
 
 
 class Ledger:

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from rustray._base.model.ids import LeaseNumber
 from rustray._cluster.scheduler.events import MemoryLimited, WorkerSize
 from rustray._cluster.scheduler.ledger import Ledger
-from rustray._cluster.scheduler.records import (
+from rustray._cluster.scheduler.ledger_entries import (
     NOTHING,
     SMALL_BYTES,
     Demand,

@@ -17,8 +17,16 @@ from typing import Generic, NamedTuple, TypeVar
 from rustray._base.model.launches import LABEL, Launch, SlotDemand, required_labels, scheduling_labels
 from rustray._base.model.resources import CPU, Match, Resources, match_text, meets
 from rustray._cluster.scheduler.events import ANY_BUNDLE, ANYWHERE, Constraint
+from rustray._cluster.scheduler.ledger_entries import (
+    LENT,
+    Domain,
+    Node,
+    Shape,
+    capacity,
+    dominant_share,
+    visible,
+)
 from rustray._cluster.scheduler.ranked import Rank
-from rustray._cluster.scheduler.records import LENT, Domain, Node, Shape, capacity, dominant_share, visible
 
 
 class Nodes:

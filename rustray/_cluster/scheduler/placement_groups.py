@@ -26,6 +26,16 @@ from rustray._base.model.launches import SlotDemand, required_labels
 from rustray._base.model.resources import UNIT, Match, Resources, match_text, meets
 from rustray._cluster.scheduler.events import ClassAdded, Constraint, Evict, GroupPlaced, PlacementGroupAdded
 from rustray._cluster.scheduler.ledger import Ledger
+from rustray._cluster.scheduler.ledger_entries import (
+    NOTHING,
+    Demand,
+    Domain,
+    Lease,
+    Node,
+    Shape,
+    capacity,
+    visible,
+)
 from rustray._cluster.scheduler.placement import (
     PACK,
     SPREAD,
@@ -34,7 +44,6 @@ from rustray._cluster.scheduler.placement import (
     Bundles,
     place_bundles,
 )
-from rustray._cluster.scheduler.records import NOTHING, Demand, Domain, Lease, Node, Shape, capacity, visible
 
 GROUPS_PER_STEP = 8
 """Number of waiting groups that are tried in one step."""

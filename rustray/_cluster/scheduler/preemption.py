@@ -20,8 +20,8 @@ from rustray._base.model.resources import CPU, UNIT, Resources
 from rustray._cluster.scheduler import fairness
 from rustray._cluster.scheduler.extra_slots import grant_extra
 from rustray._cluster.scheduler.ledger import Ledger
+from rustray._cluster.scheduler.ledger_entries import LENT, NOTHING, Lease, Node, Reservation
 from rustray._cluster.scheduler.ranked import RankedQueue
-from rustray._cluster.scheduler.records import LENT, NOTHING, Lease, Node, Reservation
 
 GRACE_S = 0.01
 """Seconds between revoking a lease and suspending its worker."""

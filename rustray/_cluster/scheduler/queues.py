@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from rustray._cluster.scheduler.ledger_entries import GUARANTEED, Demand, Job, Lease, Reservation, Shape
 from rustray._cluster.scheduler.ranked import RankedQueue
-from rustray._cluster.scheduler.records import GUARANTEED, Demand, Job, Lease, Reservation, Shape
 
 TURN_DELAY = 0.1
 """Seconds after which a demand without a lease requests the lease of another demand."""

@@ -16,8 +16,7 @@ from math import ceil
 from rustray._base.model.resources import CPU, Resources
 from rustray._cluster.scheduler import fairness
 from rustray._cluster.scheduler.ledger import Ledger
-from rustray._cluster.scheduler.placement import is_allowed, leaves_capacity
-from rustray._cluster.scheduler.records import (
+from rustray._cluster.scheduler.ledger_entries import (
     NOTHING,
     Demand,
     Job,
@@ -27,6 +26,7 @@ from rustray._cluster.scheduler.records import (
     Shape,
     dominant_share,
 )
+from rustray._cluster.scheduler.placement import is_allowed, leaves_capacity
 
 # Limits of one search.
 NODES_SEARCHED = 8

@@ -12,7 +12,7 @@ from rustray._cells.kernel.cell import cell_id, content_hash
 from rustray._cells.options import RemoteOptions
 from rustray._maps import progress
 from rustray._maps.driver.options import MapOptions
-from rustray._maps.saved.records import CachedCell, HitNote
+from rustray._maps.saved.interface import CachedCell, HitNote
 from rustray._maps.state import MapState
 from rustray._values.random_states import state_hashes
 

@@ -18,7 +18,7 @@ from rustray._cells.nests.saved import SavedRun, find_run, saved_runs
 from rustray._cells.variables import pickles
 from rustray._cells.variables.records import Returned
 from rustray._client.session import current_or_none
-from rustray._dashboard.runs import RunView, state_text, summary
+from rustray._dashboard.run_views import RunView, state_text, summary
 from rustray._loops.kernel.output.saved_rows import loop_results
 from rustray._maps.kinds import CellResults
 from rustray._maps.loops.kind import LoopKind

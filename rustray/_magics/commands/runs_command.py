@@ -15,7 +15,7 @@ from rustray._cells.nests.saved import saved_runs
 from rustray._client.notebook_identity import notebook_id
 from rustray._client.session import current_or_none
 from rustray._console.bars import laid_out
-from rustray._dashboard.runs import RunView, dot, summary
+from rustray._dashboard.run_views import RunView, dot, summary
 from rustray._magics.commands import ssh
 from rustray._magics.commands.run_list import RunList, has_name
 from rustray._maps.saved import results

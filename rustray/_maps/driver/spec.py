@@ -20,7 +20,7 @@ from rustray._maps.driver.options import MapOptions
 from rustray._maps.job.shell import MapJob
 from rustray._maps.random_numbers import NO_GLOBAL_SEEDS, GlobalSeeds, Repeat, RepeatedElement
 from rustray._maps.records import Chunk, Layout, MapRequest, Report, RunIdentity
-from rustray._maps.saved.records import CachedCell, NewHashes, PlannedWrites, Saved
+from rustray._maps.saved.interface import CachedCell, NewHashes, PlannedWrites, Saved
 from rustray._maps.state import MapState
 from rustray._maps.tracker import Conclusion
 from rustray._maps.worker.shared import Build

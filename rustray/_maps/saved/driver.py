@@ -18,11 +18,11 @@ from rustray._maps.driver.inputs import MAX_CHUNK, InputChunk
 from rustray._maps.driver.spec import OwnerSite, RunSpec, Work
 from rustray._maps.random_numbers import Splitter
 from rustray._maps.records import Chunk, Outcome, Piece, Status
+from rustray._maps.saved.interface import Destination, Saved
 from rustray._maps.saved.lookup.cell_values import SavedCellValues
 from rustray._maps.saved.lookup.describer import Send
 from rustray._maps.saved.lookup.lookup import Lookup
 from rustray._maps.saved.lookup.map_values import SavedMapValues
-from rustray._maps.saved.records import Destination, Saved
 from rustray._maps.saved.writing.file_access import file_access, works_in_copy
 from rustray._maps.state import MapState
 from rustray._storage.durable.runs import RunStore, series_of, series_of_part

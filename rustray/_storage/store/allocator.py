@@ -19,7 +19,7 @@ import sys
 from bisect import bisect_left, insort
 
 from rustray._base.model.ids import ClientNumber
-from rustray._storage.store.records import Block, Segment
+from rustray._storage.store.ledger_entries import Block, Segment
 
 PAGE = max(4096, mmap.ALLOCATIONGRANULARITY)
 """The offset of a mapping must be a multiple of this."""

@@ -13,8 +13,7 @@ from rustray._base.model.ids import ClientNumber, NodeNumber, is_node
 from rustray._base.wire.messages import Dispatcher, node_node
 from rustray._base.wire.messages.client_node import Hold, HoldFor, PrefetchOn, Release, Unread, Want
 from rustray._base.wire.messages.directions import StoreToStore
-from rustray._storage.store.lifecycle import Lifecycle
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     INLINE,
     LOCAL,
     OWNER_DIED,
@@ -25,6 +24,7 @@ from rustray._storage.store.records import (
     RemoteInfo,
     StoredObject,
 )
+from rustray._storage.store.lifecycle import Lifecycle
 
 log = logging.getLogger(__name__)
 

@@ -1,7 +1,7 @@
 """The ledger of one node: its objects, their holders, the places of their values, and when they are freed.
 
-The ledger does no I/O. Each method returns the actions that the node must carry out (`records.py`). Most methods have
-the names of the clients' messages. A client is a number that is never reused, and must be connected before it calls.
+The ledger does no I/O. Each method returns the actions that the node must carry out (`ledger_entries.py`). Most methods
+have the names of the clients' messages. A client is a number that is never reused. It must connect before it calls.
 
 1. Each client has a signed count of references, because messages of two clients may overtake each other. An object is
    held while a count is not zero, or while an existing value contains it. An object that is no longer held is freed.
@@ -27,9 +27,7 @@ from rustray._base.wire.messages.client_node import PrefetchOn
 from rustray._base.wire.messages.node_node import Borrow
 from rustray._base.wire.messages.specs import Payload
 from rustray._storage.store.federation import Federation
-from rustray._storage.store.lifecycle import Lifecycle
-from rustray._storage.store.object_table import StoreTable
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     BLOCK,
     INLINE,
     LOCAL,
@@ -45,6 +43,8 @@ from rustray._storage.store.records import (
     SendToNode,
     StoreClient,
 )
+from rustray._storage.store.lifecycle import Lifecycle
+from rustray._storage.store.object_table import StoreTable
 
 
 class ObjectLedger:

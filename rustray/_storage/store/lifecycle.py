@@ -12,8 +12,7 @@ from collections.abc import Callable, Iterable
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_node, node_client, node_of, owner_node_of
 from rustray._base.wire.messages.client_node import ObjectsFreed, RecoverObject
 from rustray._base.wire.messages.specs import Location, Payload
-from rustray._storage.store.object_table import Holders, StoreTable
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     BLOCK,
     FREED,
     IN_BLOCK,
@@ -31,6 +30,7 @@ from rustray._storage.store.records import (
     StoreClient,
     StoredObject,
 )
+from rustray._storage.store.object_table import Holders, StoreTable
 from rustray._storage.store.remote_copies import Copies, Pulls
 from rustray._storage.store.space import Space
 

@@ -20,7 +20,7 @@ from rustray._base.wire.messages.client_node import Hold, HoldFor, Release
 from rustray._base.wire.messages.directions import StoreToStore
 from rustray._base.wire.messages.node_node import TakenOver, TakeOver
 from rustray._storage.store.allocator import Allocator
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     BLOCK,
     INLINE,
     REMOTE,

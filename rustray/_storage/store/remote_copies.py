@@ -19,7 +19,7 @@ from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber, is_node, 
 from rustray._base.wire.messages import node_node
 from rustray._base.wire.messages.client_node import Unread, Want
 from rustray._base.wire.messages.specs import Payload
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     BLOCK,
     INLINE,
     LOCAL,

@@ -20,7 +20,7 @@ from rustray._base.model.ids import ClientNumber
 from rustray._base.text import counted
 from rustray._base.wire.messages.client_node import Allocated
 from rustray._storage.store.allocator import MIB, Allocator, pages
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     BLOCK,
     PULLING,
     SPILLING,

@@ -17,7 +17,7 @@ import rustray
 from rustray._cli import main
 from rustray._magics.commands import run_list
 from rustray._maps import progress
-from rustray._maps.saved.writing import expendable, saver
+from rustray._maps.saved.writing import expendable, older_attempts, saver
 from rustray._storage.durable import record_file
 from rustray._storage.durable.runs import RunStore, read_all
 from rustray.errors import RustRayError
@@ -57,8 +57,8 @@ def test_attempts_replace_each_other_and_expire(store: Path) -> None:
 def test_a_loop_of_failing_maps_keeps_only_costly_attempts(
     monkeypatch: pytest.MonkeyPatch, cheap_s: float, kept: int
 ) -> None:
-    monkeypatch.setattr(saver, "MAX_ATTEMPTS", 2)
-    monkeypatch.setattr(saver, "CHEAP_S", cheap_s)
+    monkeypatch.setattr(older_attempts, "MAX_ATTEMPTS", 2)
+    monkeypatch.setattr(older_attempts, "CHEAP_S", cheap_s)
     for number in range(1, 7):
         sweep("1 / x", [0, number])
     assert len(megabytes()) == kept

@@ -13,14 +13,14 @@ SETUP = """
 import os, signal, sys, time
 from rustray._base.wire.messages.queries import ListRuns
 from rustray._client.session import current
-from rustray._dashboard import run_page, runs
+from rustray._dashboard import run_page, run_views
 
 def page(name):
     query = current().requests.query
     newest = max((run for run in query(ListRuns()) if run.name == name), key=lambda run: run.started)
-    view = runs.read_run(query, newest.id)
+    view = run_views.read_run(query, newest.id)
     data = run_page.page_data(view)
-    print(view._repr_html_(), runs.short_line(view.run))
+    print(view._repr_html_(), run_views.short_line(view.run))
     if data is not None:
         print(data.notes_html, data.table_html, data.choices, [frame.title for frame in data.drawing.frames])
 """

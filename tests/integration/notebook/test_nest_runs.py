@@ -14,7 +14,7 @@ import pytest
 
 import rustray
 from rustray._base.model.previews import Preview
-from rustray._dashboard.runs import short_line
+from rustray._dashboard.run_views import short_line
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.notebook import OPEN, PATIENT, Notebook
 

@@ -14,11 +14,11 @@ import psutil
 import pytest
 
 import rustray.clusters
-from rustray._base.metrics.runs import QUICK_S
+from rustray._base.metrics.run_log import QUICK_S
 from rustray._base.wire.messages.queries import AwaitRunEnd
 from rustray._cells.delivery import RECEIPT_S
 from rustray._cli import main
-from rustray._cli.runs import EXIT_CODES, NOT_RUNNING
+from rustray._cli.run_commands import EXIT_CODES, NOT_RUNNING
 from rustray._cluster.deploy.connection import Contact
 from rustray._storage.durable.runs import UNSAVED, RunStore, StoredRun, read_all
 from tests.support import WAIT_S, Gate, eventually, start_program
@@ -129,7 +129,7 @@ def test_a_run_whose_cluster_is_elsewhere_is_followed_on_the_disk(tmp_path, monk
         monkeypatch.setattr("rustray._cluster.deploy.registry.clusters", dict)
         assert main(["cancel", NAME]) == 1 and "another cluster" in capsys.readouterr().err
         clock = SimpleNamespace(sleep=lambda _seconds: Gate(tmp_path / "gate").open())
-        monkeypatch.setattr("rustray._cli.runs.time", clock)
+        monkeypatch.setattr("rustray._cli.run_commands.time", clock)
         assert main(["runs", NAME, "--wait"]) == EXIT_CODES["failed"]
 
 
@@ -170,7 +170,9 @@ def test_the_wait_for_a_cell_ends_after_its_variables_are_saved(notebook, tmp_pa
     with pytest.MonkeyPatch.context() as patch:
         if is_elsewhere:
             patch.setattr("rustray._cluster.deploy.registry.clusters", dict)
-            patch.setattr("rustray._cli.runs.time", SimpleNamespace(sleep=lambda _seconds: gate.open()))
+            patch.setattr(
+                "rustray._cli.run_commands.time", SimpleNamespace(sleep=lambda _seconds: gate.open())
+            )
         wait_until_listed(capsys)
         once_waiting(patch, gate.open)
         assert main(["runs", NAME, "--wait"]) == 0

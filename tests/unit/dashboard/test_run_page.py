@@ -9,7 +9,7 @@ import zlib
 from rustray._base.model.previews import Preview, Sample
 from rustray._base.model.runs import Run, RunDetails, RunningInput, RunUsage
 from rustray._dashboard.run_page import Scale, code_html, page_data
-from rustray._dashboard.runs import RunView
+from rustray._dashboard.run_views import RunView
 from rustray._maps.preview.collector import PreviewCollector
 from rustray._maps.records import Chunk, RunningElement
 

@@ -15,9 +15,9 @@ from rustray._dashboard.cluster_tables import (
     CONNECTIONS,
     STORES_SHOWN,
 )
-from rustray._dashboard.columns import BYTES, COUNTS, axis, number, short_function, short_node
 from rustray._dashboard.diagnosis_tables import details_html
 from rustray._dashboard.feed import PANELS, Feed, empty_table
+from rustray._dashboard.panel_tables import BYTES, COUNTS, axis, number, short_function, short_node
 from rustray._dashboard.task_tables import FUNCTIONS_SHOWN, RUNNING_ALPHA
 from rustray.errors import OptionError
 from tests.support.dashboard_rows import (

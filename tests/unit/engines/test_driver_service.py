@@ -15,7 +15,7 @@ from rustray._client.session import Session
 from rustray._engines.backend import EngineBackend
 from rustray._engines.driver_service import DriverService
 from rustray._engines.environment import Environments
-from rustray._engines.records import CallServer, StartSync
+from rustray._engines.messages import CallServer, StartSync
 from rustray._file_sync.file_server import Version
 from rustray._file_sync.files import File, Written
 from rustray.errors import RustRayError

@@ -19,7 +19,7 @@ from rustray._client.session import Session, current, set_current
 from rustray._engines.backend import EngineBackend
 from rustray._engines.calls import SENT_ALONE
 from rustray._engines.environment import Environments
-from rustray._engines.records import EngineJob, FinalMessage, TaskRequest
+from rustray._engines.messages import EngineJob, FinalMessage, TaskRequest
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.util import state
 from tests.support import NEVER_S, eventually

@@ -14,7 +14,7 @@ import pytest
 from rustray._base.model.previews import Preview
 from rustray._base.model.runs import Run, RunDetails
 from rustray._dashboard.run_page import PageData, page_data
-from rustray._dashboard.runs import RunView
+from rustray._dashboard.run_views import RunView
 from rustray._loops.worker.sampler import Sampler
 from rustray._maps.job.events import DeliverElements
 from rustray._maps.preview.card_part import _draw

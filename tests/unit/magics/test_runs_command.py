@@ -6,7 +6,7 @@ import pytest
 
 from rustray._base.model.runs import Failure, Run, RunDetails
 from rustray._base.wire.messages.queries import ListRuns
-from rustray._dashboard.runs import RunView, next_step
+from rustray._dashboard.run_views import RunView, next_step
 from rustray._magics.commands.run_list import RunList
 from rustray._magics.commands.runs_command import RunTable, run_table
 from rustray._storage.durable.runs import ProcessIdentity, RunFolder, SavedState, Signature, StoredRun

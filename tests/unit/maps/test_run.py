@@ -38,8 +38,8 @@ from rustray._maps.kinds import MAP
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Chunk, Layout, Origin, Outcome, Piece, Report, Status
 from rustray._maps.results import MapResults
+from rustray._maps.saved.interface import NewHashes, Saved
 from rustray._maps.saved.lookup import describer, map_values
-from rustray._maps.saved.records import NewHashes, Saved
 from rustray._maps.state import MapState
 from rustray._maps.tracker import Conclusion
 from rustray._maps.worker.batch import FunctionCaller

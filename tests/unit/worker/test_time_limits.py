@@ -13,7 +13,7 @@ import signal, time
 import cloudpickle
 
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-from rustray._engines.records import ReplyAddress, TaskRequest
+from rustray._engines.messages import ReplyAddress, TaskRequest
 from rustray._engines.worker import run_task
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.wire.messages.tasks import Call

@@ -34,7 +34,7 @@ from rustray._loops.read_only import ReadOnlyColumns, ReadOnlyVariables
 from rustray._loops.worker.write_log import KERNEL_NAME
 from rustray._maps.loops.kind import loop_of
 from rustray._maps.loops.rules import Rule
-from rustray._maps.saved.records import PlannedWrites
+from rustray._maps.saved.interface import PlannedWrites
 from rustray._maps.state import MISSING, MapState
 from rustray._storage.durable.runs import Written
 from rustray._values.digests import digest

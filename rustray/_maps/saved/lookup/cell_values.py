@@ -24,10 +24,10 @@ from rustray._maps.driver.inputs import InputChunk, Inputs
 from rustray._maps.driver.spec import RunSpec
 from rustray._maps.records import Chunk, Origin, Outcome, Piece
 from rustray._maps.saved.entries import SavedElement
+from rustray._maps.saved.interface import HitNote, Identity
 from rustray._maps.saved.lookup.cached_values import CachedValues
 from rustray._maps.saved.lookup.describer import ChunkInputs
 from rustray._maps.saved.lookup.map_values import UNSEEN, SavedMapValues
-from rustray._maps.saved.records import HitNote, Identity
 from rustray._maps.saved.writing.cache import noting
 from rustray._maps.saved.writing.cell_results import CellHit, CellSummary
 from rustray._storage.durable.access import in_store

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from rustray._fingerprints.files.element_files import size_of
-from rustray._maps.saved.records import PlannedWrites
+from rustray._maps.saved.interface import PlannedWrites
 from rustray._storage.durable.runs import AppendedRows, Written
 
 WRITES_AGAIN = ' "force" writes the finished rows again, as a new run does. So remove these rows first.'

@@ -8,9 +8,9 @@ from rustray._base.text import counted
 from rustray._client.program_identity import this_program
 from rustray._client.session import Session
 from rustray._maps.records import Origin, ResumeHint, Status
+from rustray._maps.saved.interface import Saved
 from rustray._maps.saved.lookup.earlier_values import UNKNOWN_NOTEBOOK
 from rustray._maps.saved.lookup.lookup import Lookup
-from rustray._maps.saved.records import Saved
 from rustray._maps.saved.writing.repairs import Attempt, can_be_repair
 from rustray._maps.saved.writing.segments import saved_addresses
 from rustray._maps.state import MapState

@@ -14,7 +14,7 @@ from rustray._base import config
 from rustray._base.text import byte_size
 from rustray._base.wire.builds import PYTHON
 from rustray._maps.records import Layout
-from rustray._maps.saved.records import Destination
+from rustray._maps.saved.interface import Destination
 from rustray._maps.tracker import RunTracker
 from rustray._storage.durable import record_file
 from rustray._storage.durable.record_file import FileRecord

@@ -6,7 +6,7 @@ import pytest
 
 from rustray._cluster.head import commands
 from rustray._cluster.head.commands import Command
-from rustray._cluster.head.records import ALIVE, DEAD, PENDING, RESTARTING, TRANSITIONS
+from rustray._cluster.head.state_records import ALIVE, DEAD, PENDING, RESTARTING, TRANSITIONS
 from tests.support.commands import A, B, C, alive, cluster, error, failed, register
 
 

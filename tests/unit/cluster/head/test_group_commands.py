@@ -8,8 +8,8 @@ import pytest
 
 from rustray._cluster.head import commands
 from rustray._cluster.head.commands import Command
-from rustray._cluster.head.records import CREATED, PENDING, REMOVED, RESCHEDULING
 from rustray._cluster.head.state import ClusterState
+from rustray._cluster.head.state_records import CREATED, PENDING, REMOVED, RESCHEDULING
 
 A, G, H = (bytes([n]) * 16 for n in (1, 2, 3))
 TWO_CPUS = [{"CPU": 10_000}, {"CPU": 10_000}]

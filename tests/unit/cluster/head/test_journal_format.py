@@ -12,7 +12,7 @@ import pytest
 from rustray._base.wire import disk_format
 from rustray._base.wire.messages import specs
 from rustray._cluster.consensus import journal
-from rustray._cluster.head import commands, records, version_commands, versions
+from rustray._cluster.head import commands, state_records, version_commands, versions
 from rustray._cluster.head.state import ClusterState
 from rustray.errors import VersionMismatchError
 
@@ -21,7 +21,7 @@ def test_a_change_of_the_stored_fields_is_noticed() -> None:
     fields = {name: list(inspect.signature(run).parameters) for name, run in commands.COMMANDS.items()}
     fields["snapshot"] = list(ClusterState().to_dict())
     stored = [specs.ActorSpec, specs.Environment, specs.JobOptions]
-    for module in (records, version_commands, versions):
+    for module in (state_records, version_commands, versions):
         stored += filter(dataclasses.is_dataclass, vars(module).values())
     fields |= {kind.__name__: list(kind.__annotations__) for kind in stored}
     assert (journal.FORMAT, zlib.crc32(repr(sorted(fields.items())).encode())) == (2, 1764854706), (

@@ -11,7 +11,7 @@ from rustray._base.model import ids
 from rustray._base.wire.messages.client_node import AddClass, Answer, Ask, ClassInfeasible, NeedLeases
 from rustray._base.wire.messages.node_head import EndJob, Evict, Grant, LeaseReturned, NodeReport, StartJob
 from rustray._base.wire.messages.queries import CreateGroup, FindGroup, ListGroups, RemoveGroup
-from rustray._cluster.head import records
+from rustray._cluster.head import state_records
 from rustray._cluster.head.commits import LocalLog
 from rustray._cluster.head.control_plane import Head
 from tests.support import invariants
@@ -54,7 +54,7 @@ class Bench:
             raise error_packing.unpack_error(answer.error)
         return answer.value
 
-    def create(self, group: bytes = G, *cpus: float, **more: Any) -> records.GroupRecord:
+    def create(self, group: bytes = G, *cpus: float, **more: Any) -> state_records.GroupRecord:
         spec = {
             "bundles": [{"CPU": amount} for amount in cpus or (1.0,)],
             "selectors": [],

@@ -9,8 +9,8 @@ import pytest
 from rustray._base.wire import disk_format
 from rustray._cluster.head import commands
 from rustray._cluster.head.commands import Command
-from rustray._cluster.head.records import ALIVE, CREATED, DEAD, REMOVED, RESCHEDULING, TRANSITIONS
 from rustray._cluster.head.state import ClusterState
+from rustray._cluster.head.state_records import ALIVE, CREATED, DEAD, REMOVED, RESCHEDULING, TRANSITIONS
 from tests.support import seeds
 from tests.support.commands import alive, cluster, failed, register, start
 

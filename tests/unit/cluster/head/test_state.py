@@ -9,8 +9,8 @@ import pytest
 from rustray._cluster.head import commands
 from rustray._cluster.head import state as state_module
 from rustray._cluster.head.commands import Command
-from rustray._cluster.head.records import DEAD, PENDING
 from rustray._cluster.head.state import ClusterState
+from rustray._cluster.head.state_records import DEAD, PENDING
 from tests.support.commands import DRIVER, A, B, C, alive, cluster, error, failed, register, start
 
 

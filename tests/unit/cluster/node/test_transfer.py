@@ -24,7 +24,7 @@ from rustray._cluster.node import transfer
 from rustray._cluster.node.object_store import StoreService
 from rustray._cluster.node.transfer import CHUNK_BYTES, ObjectSender, Puller
 from rustray._storage.store import shared_memory
-from rustray._storage.store.records import DropSegment
+from rustray._storage.store.ledger_entries import DropSegment
 from rustray._storage.store.shared_memory import SegmentFile, create_segment
 from rustray.errors import RustRayError
 from tests.support.clocks import run_callbacks

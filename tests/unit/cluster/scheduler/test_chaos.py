@@ -20,7 +20,7 @@ from rustray._cluster.scheduler.events import (
     Tick,
     WorkerSize,
 )
-from rustray._cluster.scheduler.records import visible
+from rustray._cluster.scheduler.ledger_entries import visible
 from tests.support import seeds
 from tests.support.random_scheduler import REQUESTS, World
 

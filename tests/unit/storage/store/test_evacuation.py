@@ -6,7 +6,7 @@ import pytest
 
 from rustray._base.model.ids import make_object_id
 from rustray._storage.store.allocator import MIB
-from rustray._storage.store.records import IN_BLOCK, Deliver
+from rustray._storage.store.ledger_entries import IN_BLOCK, Deliver
 from tests.support.federation_bench import A1, B1, B2, C1, Nodes, X, Y, hold
 
 W = make_object_id(C1, 1, 0)

@@ -17,7 +17,7 @@ import pytest
 from rustray._base.wire.messages.client_node import Allocated
 from rustray._storage.store.allocator import MIB, PAGE
 from rustray._storage.store.ledger import ObjectLedger
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     IN_BLOCK,
     Action,
     CreateSegment,

@@ -8,7 +8,7 @@ from rustray._base.model.ids import node_client
 from rustray._base.wire.messages.client_node import ObjectsFreed, RecoverObject, Want
 from rustray._storage.store.allocator import MIB
 from rustray._storage.store.ledger import ObjectLedger
-from rustray._storage.store.records import IN_BLOCK, OWNER_DIED, Deliver, SendToClient, SendToNode
+from rustray._storage.store.ledger_entries import IN_BLOCK, OWNER_DIED, Deliver, SendToClient, SendToNode
 from tests.support.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Z, hold
 
 

@@ -7,8 +7,8 @@ import pytest
 from rustray._base.model.ids import make_object_id, node_client
 from rustray._base.wire.messages.client_node import ObjectsFreed, Want
 from rustray._storage.store.allocator import MIB
+from rustray._storage.store.ledger_entries import IN_BLOCK, Action, Deliver, SendToClient, Spill
 from rustray._storage.store.lifecycle import MAX_PREFETCHES
-from rustray._storage.store.records import IN_BLOCK, Action, Deliver, SendToClient, Spill
 from tests.support.federation_bench import Nodes
 
 A1, B1 = node_client(1) + 1, node_client(2) + 1

@@ -9,7 +9,15 @@ import pytest
 from rustray._base.model.ids import make_object_id, node_client
 from rustray._base.wire.messages.client_node import ObjectsFreed, RecoverObject
 from rustray._storage.store.allocator import MIB
-from rustray._storage.store.records import IN_BLOCK, STORE_FULL, Delayed, Deliver, Pull, SendToClient, Spill
+from rustray._storage.store.ledger_entries import (
+    IN_BLOCK,
+    STORE_FULL,
+    Delayed,
+    Deliver,
+    Pull,
+    SendToClient,
+    Spill,
+)
 from tests.support.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Y, Z, hold
 
 

@@ -7,7 +7,7 @@ import pytest
 from rustray._base.wire.messages.client_node import Allocated, ObjectsFreed
 from rustray._storage.store.allocator import MIB
 from rustray._storage.store.ledger import ObjectLedger
-from rustray._storage.store.records import (
+from rustray._storage.store.ledger_entries import (
     IN_BLOCK,
     Action,
     CreateSegment,

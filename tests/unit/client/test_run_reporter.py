@@ -7,7 +7,7 @@ import threading
 from unittest.mock import Mock
 
 from rustray._base.model.runs import Run, RunReport
-from rustray._client.runs import RunReporter
+from rustray._client.run_reporter import RunReporter
 
 
 def test_the_end_of_a_run_is_repeated_once_for_a_new_leader():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rustray._base.metrics.change_queue import SENT_CHARS
-from rustray._base.metrics.runs import LOST, MAX_ENDED, MAX_QUICK, LoggedRun, RunLog
+from rustray._base.metrics.run_log import LOST, MAX_ENDED, MAX_QUICK, LoggedRun, RunLog
 from rustray._base.model.runs import Run, RunDetails, RunReport
 from rustray._cluster.head.metrics import History
 

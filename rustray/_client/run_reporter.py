@@ -6,7 +6,7 @@ import threading
 from collections import deque
 from typing import Protocol
 
-from rustray._base.metrics.runs import MAX_ENDED, MAX_QUICK
+from rustray._base.metrics.run_log import MAX_ENDED, MAX_QUICK
 from rustray._base.model.runs import RunReport
 from rustray._base.wire.messages.queries import ReportRuns
 from rustray._client import clock

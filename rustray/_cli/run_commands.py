@@ -25,7 +25,7 @@ from rustray._cluster.deploy.connection import Contact, reach
 from rustray._storage.durable.runs import RunStore
 
 if TYPE_CHECKING:
-    from rustray._dashboard.runs import RunView
+    from rustray._dashboard.run_views import RunView
     from rustray._magics.commands.run_list import RunList
 
 EXIT_CODES = {"done": 0, "failed": 3, "stopped": 4, "lost": 5}
@@ -155,7 +155,7 @@ def _wait(run: Run, contact: Contact | None) -> RunView:
     The disk shows this if the run's cluster is on other machines, or has stopped.
     """
     from rustray._cells.nests.saved import find_run
-    from rustray._dashboard.runs import RunView
+    from rustray._dashboard.run_views import RunView
 
     ended = latest = None
     if contact is not None:
