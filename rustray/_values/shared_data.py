@@ -9,14 +9,19 @@ from __future__ import annotations
 import itertools
 import pkgutil
 from collections.abc import Collection, Iterator
-from types import CodeType, FunctionType
+from types import CodeType
 from typing import Any, NamedTuple
 
 from rustray._integrations.cloudpickle import by_identity, identity_of
 from rustray._pickling import copies, modules
 from rustray._pickling.local_modules.nodes import is_internal
 from rustray._pickling.local_modules.own_changes import is_loaded_lazily, looks_like_memo
-from rustray._pickling.local_modules.writers import functions_in, writers_of
+from rustray._pickling.local_modules.writers import (
+    functions_in,
+    may_change_in_place,
+    methods_of,
+    writers_of,
+)
 from rustray._values.inventory import Role, role_of
 
 
@@ -60,42 +65,27 @@ def received_classes() -> list[type]:
     return list({id(cls): cls for cls in classes if cls.__module__ == "__main__"}.values())
 
 
-def methods_of(cls: type) -> list[CodeType]:
-    """Return the code of the methods, also of class methods and of the getters of properties."""
-    codes = []
-    for base in cls.__mro__:
-        for part in vars(base).values() if base.__module__ == cls.__module__ else ():
-            function = part.__func__ if type(part) in (classmethod, staticmethod) else part
-            function = function.fget if type(function) is property else function
-            if type(function) is FunctionType:
-                codes.append(function.__code__)
-    return codes
-
-
 def data_in_class(cls: type) -> Iterator[SharedData]:
-    return _data_in(cls, methods_of(cls))
+    return (SharedData(cls, name, value, methods_of(cls)) for name, value in _data_in(cls))
 
 
 def data_in_modules(names: Collection[str] = ()) -> Iterator[SharedData]:
-    """Yield the data of the running code's local modules that they write, or that has one of these `names`."""
+    """Yield the data of the running code's local modules that they may write, or that has one of these `names`."""
     for local in filter(None, map(modules.find, sorted(copies.sent_modules()))):
-        functions = functions_in(local.source.text)
+        text = local.source.text
         variables = modules.variables_of(local.module).values()
         classes = [
             part for part in variables if issubclass(type(part), type) and part.__module__ == local.name
         ]
         for owner in local.module, *classes:
-            for data in _data_in(owner, functions):
-                if (
-                    data.name in names
-                    or type(data.value) is itertools.count
-                    or writers_of(data.name, functions)
-                ):
-                    yield data
+            for name, value in _data_in(owner):
+                is_written = may_change_in_place(text, name) and writers_of(name, functions_in(text))
+                if is_written or name in names or type(value) is itertools.count:
+                    yield SharedData(owner, name, value, functions_in(text))
 
 
-def _data_in(owner: object, functions: Collection[CodeType]) -> Iterator[SharedData]:
+def _data_in(owner: object) -> Iterator[tuple[str, object]]:
     for name, value in vars(owner).copy().items():
         is_data = role_of(type(value)) in (Role.OPEN, Role.CLOSED) and not hasattr(type(value), "__get__")
         if is_data and not is_internal(name):
-            yield SharedData(owner, name, value, functions)
+            yield name, value

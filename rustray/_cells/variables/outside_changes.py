@@ -22,6 +22,7 @@ from rustray._pickling.local_modules.own_changes import (
     whole_scope,
 )
 from rustray._pickling.local_modules.scopes import Path
+from rustray._pickling.local_modules.writers import methods_of
 from rustray._pickling.pickler import can_be_pickled
 from rustray._values.changes import CannotPutBack, Change, ClassChange, ContentsChange, WatchedInput
 from rustray._values.inventory import Inventory, contents_of, objects_in
@@ -29,7 +30,6 @@ from rustray._values.shared_data import (
     SharedData,
     data_in_class,
     data_in_modules,
-    methods_of,
     received_classes,
 )
 from rustray.stable import stable_name

@@ -9,7 +9,7 @@ from rustray._pickling import copies
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.baseline import changed_states
 from rustray._pickling.local_modules.nodes import Kind
-from rustray._pickling.local_modules.own_changes import changes_since, counts
+from rustray._pickling.local_modules.own_changes import changes_since, is_counted
 from rustray._values.shared_data import SharedData, data_in_modules
 from rustray._values.watch import WatchedObject
 
@@ -46,6 +46,6 @@ def _may_collect(data: SharedData) -> bool:
     """The baseline shows the changes of most objects of the import. An array that is only overwritten is a buffer."""
     if (node := origins.nodes.get(id(data.value))) is not None and node.kind is not Kind.OPAQUE:
         return False
-    if type(data.value) is itertools.count or any(counts(code, data.name) for code in data.functions):
+    if type(data.value) is itertools.count or is_counted(data.name, data.functions):
         return True
     return isinstance(data.value, list | dict | set) and not data.is_cache

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.system.modules import LAZY_IMPORT
 from rustray._pickling import modules
+from rustray._pickling.global_names import code_names
 from rustray._pickling.local_modules import baseline
 from rustray._pickling.local_modules.edits import AttributeEdit, Edit, difference
 from rustray._pickling.local_modules.nodes import Kind, ObjectNode, ObjectState, is_internal
@@ -25,6 +26,7 @@ from rustray._pickling.local_modules.writers import (
     functions_around,
     functions_in,
     is_lazy,
+    may_change_in_place,
     name_uses,
     writers_of,
 )
@@ -78,12 +80,11 @@ def _sorted(
     node: ObjectNode, place: Path, edit: Edit, before: ObjectState, now: ObjectState, *, changed: set[str]
 ) -> OwnChange:
     name = place.names[-1]
-    functions = functions_around(edit, whole_scope())
-    writers = writers_of(name, functions)
+    functions = functions_around(edit, whole_scope(), with_constructors=True)
     is_loading = is_loaded_lazily(name, functions, changed)
     is_number = type(edit.value) in (int, float)
     old_length = len(before.items or ())
-    collects = (is_number and any(counts(code, name) for code in writers)) or (
+    collects = (is_number and is_counted(name, functions)) or (
         isinstance(now.items, dict) and counts_its_keys(now.items, old_length)
     )
     is_library = not modules.is_local(type(node.value).__module__) and node.kind is Kind.OBJECT
@@ -102,23 +103,24 @@ def written_opaque(scope: Scope) -> list[ObjectNode]:
 
     def is_written(node: ObjectNode) -> bool:
         name = scope.path_of(node).names[-1]
-        functions = functions_in(modules.recorded[node.module].source.text)
-        return any(counts(code, name) for code in writers_of(name, functions))
+        text = modules.recorded[node.module].source.text
+        return may_change_in_place(text, name) and is_counted(name, functions_in(text))
 
     return [node for node in scope.opaque if type(node.value) is itertools.count or is_written(node)]
 
 
 def is_loaded_lazily(name: str, functions: Collection[CodeType], changed: Collection[str]) -> bool:
     """Return whether a function writes this name after a test such as `if _model is None`, of a `changed` name."""
-    is_tested = any(name_uses(code).tested.intersection(changed) for code in functions)
-    return is_tested and any(is_lazy(code, functions) for code in writers_of(name, functions))
+    is_lazy_writer = any(is_lazy(code, functions) for code in writers_of(name, functions))
+    users = (code for code in functions if not code_names(code).isdisjoint(changed))
+    return is_lazy_writer and any(name_uses(code).tested.intersection(changed) for code in users)
 
 
 def looks_like_memo(name: str, container: object, functions: Collection[CodeType]) -> bool:
     if CACHE_NAME.search(name):
         return True
     writers = writers_of(name, functions)
-    if not isinstance(container, dict) or any(counts(code, name) for code in writers):
+    if not isinstance(container, dict) or is_counted(name, functions):
         return False
     return name.startswith(("_", "<")) or any(_looks_up(code, name) for code in writers)
 
@@ -136,8 +138,12 @@ def _looks_up(code: CodeType, name: str) -> bool:
     )
 
 
+def is_counted(name: str, functions: Collection[CodeType]) -> bool:
+    return any(_counts(code, name) for code in writers_of(name, functions))
+
+
 @functools.lru_cache(maxsize=1000)
-def counts(code: CodeType, name: str) -> bool:
+def _counts(code: CodeType, name: str) -> bool:
     """Return whether a function has `name += 1` or `name[key] += 1`, or begins with `name = name + 1`."""
     uses = [
         (first.opname, second.opname)

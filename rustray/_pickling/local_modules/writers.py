@@ -10,10 +10,11 @@ from __future__ import annotations
 import dis
 import functools
 import inspect
+import re
 import warnings
 from collections.abc import Collection
 from itertools import pairwise
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import NamedTuple
 
 from rustray._pickling import modules
@@ -80,26 +81,48 @@ def name_uses(code: CodeType) -> NameUses:
 
 
 @functools.lru_cache(maxsize=256)
-def functions_in(text: bytes) -> list[CodeType]:
-    """Return the code of all functions in a source, except constructors."""
+def functions_in(text: bytes, *, with_constructors: bool = False) -> list[CodeType]:
+    """Return the code of all functions in a source."""
     try:
         with warnings.catch_warnings(action="ignore"):  # the import has shown them
             module = compile(text, "<module>", "exec", dont_inherit=True)
     except SyntaxError:  # the file was edited before RustRay could read it
         return []
-    # A constructor writes to a new object.
+    # A constructor usually writes to a new object.
     return [
         code
         for code in with_inner(module)
-        if code.co_flags & inspect.CO_OPTIMIZED and code.co_name != "__init__"
+        if code.co_flags & inspect.CO_OPTIMIZED and (with_constructors or code.co_name != "__init__")
     ]
 
 
-def functions_around(edit: Edit, scope: Scope) -> list[CodeType]:
+@functools.lru_cache(maxsize=20_000)
+def may_change_in_place(text: bytes, name: str) -> bool:
+    """Return False if no function of a source does. This saves compiling most modules of a large package."""
+    methods = "|".join(CHANGING_METHODS)
+    pattern = re.compile(rf"(\[.*\] *\S*=[^=]|\.({methods})\(| *[-+|]=)".encode())
+    return any(pattern.match(rest) for rest in text.split(name.encode())[1:])
+
+
+def methods_of(cls: type) -> list[CodeType]:
+    """Return the code of the methods, also of class methods and of the getters of properties."""
+    codes = []
+    for base in cls.__mro__:
+        for part in vars(base).values() if base.__module__ == cls.__module__ else ():
+            function = part.__func__ if type(part) in (classmethod, staticmethod) else part
+            function = function.fget if type(function) is property else function
+            if type(function) is FunctionType:
+                codes.append(function.__code__)
+    return codes
+
+
+def functions_around(edit: Edit, scope: Scope, *, with_constructors: bool = False) -> list[CodeType]:
     """Return the functions of the modules that define the edited object and its classes."""
     names = {scope.place_of(edit).module, *(cls.__module__ for cls in scope.classes_around(edit))}
     return [
-        code for local in filter(None, map(modules.find, names)) for code in functions_in(local.source.text)
+        code
+        for local in filter(None, map(modules.find, names))
+        for code in functions_in(local.source.text, with_constructors=with_constructors)
     ]
 
 

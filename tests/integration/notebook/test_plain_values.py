@@ -119,6 +119,9 @@ def count(x):
     calls = calls + 1
 def tally(x): histogram[x % 2] += 1
 def number(x): return next(ids)
+class Agent:
+    _made = 0
+    def __init__(self, x): Agent._made += 1
 def encode(x): return _ids.setdefault(str(x), len(_ids))
 def square(x):
     if x not in squares: squares[x] = x * x
@@ -153,6 +156,7 @@ def tools(notebook: Notebook, tmp_path_factory: pytest.TempPathFactory) -> None:
         ("", "count", "calls"),
         ("", "tally", "histogram"),
         ("", "number", "ids"),
+        ("", "Agent", "Agent._made"),
         ("", "encode", "_ids"),
         ("__import__('collecting').failed = []", "fail", "failed"),
     ],
@@ -187,3 +191,60 @@ def test_random_programs_with_holders(notebook: Notebook, seeds: range, tmp_path
             f"counts = compare(get_ipython(), pathlib.Path({str(tmp_path)!r}), range({first}, {first + 15}))",
         )
         assert run(notebook, "counts['wrong'], counts['equal'] > 10") == "([], True)"
+
+
+MESH = """
+import functools
+class Mesh:
+    def __init__(self): self.width, self._area = 1, 1
+    def __getstate__(self): return vars(self) | {"_area": None}
+    def area(self):
+        self._area = self._area or self.width**2
+        return self._area
+    @functools.cache
+    def border(self): return 4 * self.width
+    def _clear(self):
+        self._area = None
+        self.border.cache_clear()
+    def scale(self):
+        self.width *= 2
+        self._clear()
+meshes = [Mesh(), Mesh()]
+meshes[0].border()
+"""
+LOOPS = {
+    "a cleared cache": (MESH, "for mesh in meshes: mesh.scale()", "meshes[0].area(), meshes[0].border()"),
+    "a frozen defaultdict": (
+        "def freeze(table): table.default_factory = None\ntables = [defaultdict(int)]",
+        "for table in tables: freeze(table)",
+        "tables",
+    ),
+    "a view": (
+        "data = np.arange(12.0).reshape(3, 4)[:, 1:]\ndef window(k): return data[k, 1:], data.ravel()",
+        "out = [window(k) for k in (0, 2)]",
+        "out[1][0].fill(0), out[0][1].fill(-1), data",
+    ),
+    "a NaN": (
+        "gap = float('nan')\ndef label(x): return gap if x % 2 else x",
+        "out = [label(x) for x in range(6)]",
+        "len(set(out)), out[1] is gap",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", LOOPS)
+def test_a_loop_leaves_the_objects_of_a_plain_loop(notebook: Notebook, name: str) -> None:
+    before, loop, shown = LOOPS[name]
+    values = []
+    for magic in "", "%%remote --map\n":
+        run(notebook, f"%reset -f\nimport numpy as np\nfrom collections import defaultdict\n{before}")
+        assert not error_of(notebook, magic + loop)
+        values.append(run(notebook, shown))
+    assert values[0] == values[1]
+
+
+def test_a_task_sees_that_a_defaultdict_of_a_module_is_frozen(notebook: Notebook, tmp_path: Path) -> None:
+    (tmp_path / "vocabulary.py").write_text("import collections\nIDS = collections.defaultdict(int)")
+    run(notebook, f"import sys\nsys.path.append({str(tmp_path)!r})\nimport vocabulary")
+    run(notebook, "vocabulary.IDS.default_factory = None")
+    assert "KeyError" in notebook.run("%%remote\nvocabulary.IDS['new']").kind

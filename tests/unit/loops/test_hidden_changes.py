@@ -90,12 +90,6 @@ EQUAL = {
         "for k in range(4): out.append(lazy.read(k) + runs[0].signal[0] + len(runs[0].notes) + graph.degree[1])",
         "out",
     ),
-    "outside_property_that_is_named_a_cache": (
-        "class Solver:\n    _cache = functools.cached_property(lambda self: {})\nsolver = Solver()\n"
-        "def solved(k): return solver._cache.setdefault(k, slow(k))",
-        "for k in range(4): out.append(solved(k))",
-        "out",
-    ),
     "outside_properties_that_refer_to_their_object": (
         "class Node:\n"
         + "".join(f"    p{n} = functools.cached_property(lambda self: [self])\n" for n in range(8))
@@ -245,6 +239,14 @@ SLOW = {
         "tensors[1].label",
     ),
 }
+ATOMS = """
+class Atoms:
+    def __init__(self): self._calc = None
+    @property
+    def calc(self): return self._calc
+    @calc.setter
+    def calc(self, calc): self._calc = calc
+"""
 REFUSED = {
     "outside_graph": ("graph = nx.Graph()\ndef use(k): graph.add_edge(0, k)", "`graph`"),
     "outside_empty_dict": ("lazy = Lazy()\ndef use(k): lazy.add(k)", "`lazy`"),
@@ -252,6 +254,15 @@ REFUSED = {
     "outside_property": ("def use(k): runs[0].notes[k] = k", "`runs`"),
     "outside_filled_property": ("runs[0].notes\ndef use(k): runs[0].notes[k] = k", "`runs`"),
     "outside_assigned_property": ("def use(k): runs[0].signal = k", "`runs`"),
+    "outside_property_that_is_named_a_cache": (
+        "class Solver:\n    _cache = functools.cached_property(lambda self: {})\nsolver = Solver()\n"
+        "def use(k): return solver._cache.setdefault(k, slow(k))",
+        "`solver`",
+    ),
+    "outside_attribute_behind_a_plain_property": (
+        f"atoms = library({ATOMS!r}).Atoms()\ndef use(k): atoms.calc = 'EMT'",
+        "`atoms`",
+    ),
     "generator_in_a_property": (
         "class Noise:\n    rng = functools.cached_property(lambda self: np.random.default_rng(0))\n"
         "noise = Noise()\ndef use(k): return noise.rng.normal()",
