@@ -30,7 +30,7 @@ from rustray._base.system.files import open_files
 from rustray._base.system.memory import keep_big_buffers, return_free_memory, return_spare_memory
 from rustray._base.system.modules import imported
 from rustray._base.system.processes import peak_memory, signal_receiver
-from rustray._base.wire.clock_file import STACK_SIGNAL, ClockFile, clock_path
+from rustray._base.wire.clock_file import STACK_SIGNAL, ClockFile, clock_path, wait_path
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid, client_node
 from rustray._base.wire.messages.node_zygote import NO_THREAD
@@ -67,6 +67,7 @@ from rustray._integrations import host
 from rustray._integrations.multiprocessing import name_process
 from rustray._integrations.settings.cell_settings import release_settings
 from rustray._integrations.settings.task_settings import task_settings
+from rustray._integrations.subprocess import mark_timed_waits
 from rustray._pickling import copies
 from rustray._pickling.compiled_libraries import LoadedLibraries
 from rustray._worker import main_module
@@ -189,6 +190,7 @@ class Worker:
         ]
         self._libraries = LoadedLibraries(lambda: session.send(client_node.LibraryLoaded()), unobserved)
         self._libraries.install()
+        mark_timed_waits(lambda: wait_path(clock_path(session.info["folder"], session.client)))
         session.reactor.needs_tick = lambda: bool(self._clocks.running) or self._output.has_new_log
         session.on_end.append(lambda: os._exit(1))  # no process can receive the results
         wait_warnings.attach(session, self._waits_for_tasks, self._interruption.place)

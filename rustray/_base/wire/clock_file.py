@@ -62,6 +62,15 @@ def clock_path(folder: str, worker: ClientNumber) -> str:
     return os.path.join(folder, f"clock-{worker}")
 
 
+def wait_path(clock: str) -> str:
+    """Return the path of a file that exists while the worker with this clock waits for a program with a time limit."""
+    return f"{clock}-waits"
+
+
+def waits_for_program(clock: str) -> bool:
+    return bool(clock) and os.path.exists(wait_path(clock))
+
+
 class ClockFile:
     """The worker's side. `fd` is an empty file, and stays open until `close`."""
 

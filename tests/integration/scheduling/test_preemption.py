@@ -8,6 +8,7 @@ import os
 import signal
 import sqlite3
 import statistics
+import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
@@ -159,6 +160,23 @@ def test_a_suspended_task_returns_its_result(one_cpu, tmp_path):
     for value in range(20):
         rustray.get(quick.options(priority=1).remote(value), timeout=SOON_S)
     assert rustray.get(long, timeout=30) == "finished"
+
+
+@pytest.mark.slow
+def test_a_task_is_not_suspended_while_the_time_limit_of_its_program_runs(one_cpu, tmp_path):
+    started = tmp_path / "started"
+
+    @rustray.remote
+    def solve():
+        continued = []
+        signal.signal(signal.SIGCONT, lambda *_: continued.append(True))
+        subprocess.run(["sh", "-c", f"touch {started}; sleep 5"], timeout=LONG_S, check=True)
+        return bool(continued)
+
+    was_suspended = solve.remote()
+    eventually(started.exists)
+    rustray.get(quick.options(priority=1).remote(1), timeout=LONG_S)
+    assert not rustray.get(was_suspended)
 
 
 @pytest.mark.slow
