@@ -7,21 +7,25 @@ further snapshot, with the local modules of the code among the arguments of a ca
 from __future__ import annotations
 
 import builtins
+import functools
 import importlib
 import threading
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import Any, Protocol
 from weakref import WeakSet
 
 import rustray._pickling as serialization
 from rustray._pickling import classes, modules
-from rustray._pickling.bindings import Variable
+from rustray._pickling.bindings import Bindings, Variable
+from rustray._pickling.global_names import code_names
 from rustray._pickling.large_variables import LoadedContainers, PackedContainers
 from rustray._pickling.local_modules import importer, layers, turns
 from rustray._pickling.local_modules.layers import Layer, PackedModules, ReferenceUnpickler
 from rustray._pickling.local_modules.workspace_edits import WorkspaceEdits
+
+_OF_PROCESS = frozenset({"seed", "manual_seed", "set_seed", "seed_everything", "chdir", "plt", "pyplot"})
 
 
 @dataclass
@@ -117,6 +121,7 @@ class Copy:
     ) -> None:
         snapshot: CodeSnapshot = serialization.deserialize(code)
         self._is_addition = is_addition
+        self._cell = cell
         self.modules = snapshot.local
         self.layer: Layer | None = None
         with turns.lock:
@@ -136,6 +141,20 @@ class Copy:
                 _large, self.value = unpickler.read()
             self.generators = unpickler.read()
             self._activate(updates=[])
+
+    @functools.cached_property
+    def changes_process(self) -> bool:
+        """Whether its code seems to set a seed, enter a folder or draw a figure. Threads would share all of these."""
+        bindings = Bindings()
+        if self._cell is None:
+            bindings.add(self.value)
+            bindings.add(type(self.value))
+        else:
+            bindings.add_cell(self._cell, self.value)
+        codes = [code.__code__ for code in bindings.code.values() if type(code) is FunctionType]
+        return not _OF_PROCESS.isdisjoint(
+            set[str]().union(*map(code_names, filter(None, [*codes, self._cell])))
+        )
 
     def use_layer(self, active: Sequence[Layer], *, is_fresh: bool = False) -> Layer:
         assert self.modules is not None

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterable
 from types import ModuleType
 
 from rustray._base.wire.messages.tasks import ModuleNote
+from rustray._client.records import WorkerHooks
+from rustray._pickling.copies import Copy
 from rustray._pickling.local_modules import importer, notes, turns
 from rustray._worker.channel import running
 
@@ -39,3 +42,13 @@ def _around_import(module: ModuleType) -> contextlib.AbstractContextManager[obje
 def _send_note(note: ModuleNote) -> None:
     if (task := running.get()) is not None:
         task.notify(note)
+
+
+def run_alone_if_needed(hooks: WorkerHooks, code: Iterable[Copy]) -> None:
+    """On Dask, wait until no other thread runs a task, if this code would disturb them or they would disturb it."""
+    if (
+        hooks.run_alone is not None
+        and hooks.task_threads() > 1
+        and any(copy.changes_process for copy in code)
+    ):
+        hooks.run_alone()

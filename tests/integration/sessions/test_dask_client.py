@@ -10,6 +10,7 @@ from tests.support import run_program
 
 # Importing distributed changes how all exceptions are pickled, so this runs in its own process.
 PROGRAM = """
+import random, time
 import os
 import distributed
 
@@ -22,6 +23,13 @@ if __name__ == "__main__":
         worker = client.submit(os.getpid).result()
         rustray.init(client)
         results = rustray.map(lambda start: (os.getpid(), table[start:]), range(10))
+        def draw(k):
+            random.seed(k)
+            time.sleep(0.05)
+            return random.random()
+
+        expected = list(map(draw, range(8)))
+        assert rustray.map(draw, range(8)) == rustray.get(list(map(rustray.remote(draw).remote, range(8)))) == expected
         rustray.shutdown()
         assert list(results) == [(worker, table[start:]) for start in range(10)]
         assert distributed.default_client() is client
@@ -33,4 +41,3 @@ if __name__ == "__main__":
 def test_a_map_runs_on_the_cluster_of_a_dask_client(tmp_path: Path) -> None:
     output = run_program(PROGRAM, folder=tmp_path)
     assert "the client still works: 1" in output
-    assert "run several tasks in one process" in output
