@@ -133,7 +133,7 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
         return step._replace(outdated=_changed_since(variables))
 
     setup_steps.register(name, describe)
-    if name != HOOK:
+    if name not in (HOOK, setup_steps.SETTINGS):
         _report_removed_lines(name, title, code_names(function.__code__))
 
 

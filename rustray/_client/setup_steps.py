@@ -32,6 +32,8 @@ from rustray._pickling.local_modules import layers
 
 HOOK = "worker_process_setup_hook"
 """The name of Ray's option, and of its step. Only this step does not run in the driver."""
+SETTINGS = "the settings that the notebook has made in libraries"
+"""The name of the step that RustRay writes itself."""
 _KEY_SEPARATOR = b"+setup:"
 
 

@@ -1,4 +1,4 @@
-"""Names state of the kernel's process that a remote cell would use, but does not get."""
+"""Sends or names the state of the kernel's process that a remote cell would use."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from rustray._base.system.modules import lazy_import_of
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.code.library_settings import notebook_settings
 from rustray._cells.code.once import note_once
+from rustray._cells.kernel.sent_settings import send_settings
 from rustray._cells.variables.sharing import with_globals
 from rustray._client.session import current
 from rustray._integrations import joblib, package_of, pyro
@@ -19,15 +20,32 @@ from rustray._integrations.mlflow import active_run_name
 from rustray._pickling.global_names import code_names, imported_modules
 
 
-def note_settings(shell: Any, code: CellCode, *, is_workspace: bool = False) -> None:
-    """Name the settings of libraries that only the notebook has, or that only the workers of this code will have."""
+def prepare_settings(
+    shell: Any, code: CellCode, *, is_workspace: bool = False, is_loop: bool = False
+) -> None:
+    """Send the notebook's settings of the libraries that this code uses. Raises OptionError.
+
+    A workspace is meant to keep its own settings. The assignments of a plain cell come back.
+    """
     settings = notebook_settings(shell)
-    packages = set()
+    own = settings.of_remote_code(code.tree.body)
+    needed = []
     if settings.only_here:
+        used = with_globals(code.reads, shell.user_ns)
         packages = _used_packages(code, shell.user_ns)
-        for value in with_globals(code.reads, shell.user_ns).values():
-            packages.add(package_of(value if callable(value) else type(value)))
-    settings.note(code.tree.body, packages, is_workspace=is_workspace)
+        packages.update(package_of(value if callable(value) else type(value)) for value in used.values())
+        paths = {setting.path for setting in own}
+        needed = [setting for setting in settings.needed_by(packages, used) if setting.path not in paths]
+    send_settings(current(), settings.only_here, needed, shell.user_ns)
+    for setting in () if is_workspace else own:
+        if setting.target and not is_loop:
+            settings.only_here[setting.key] = setting._replace(is_certain=False)
+        else:
+            note_once(
+                f"The setting `{setting.shown}` stays in the workers. The notebook does not get it, and later remote "
+                "cells may still have it. Make it in each remote cell that depends on it, or only in a cell with "
+                "%%remote --setup."
+            )
 
 
 def note_mlflow_run(code: CellCode, space: dict[str, object]) -> None:

@@ -8,11 +8,11 @@ from collections import defaultdict
 from collections.abc import Callable
 from hashlib import sha256
 
-from rustray._client.setup_steps import StepKey, current_steps
+from rustray._client.setup_steps import SETTINGS, StepKey, current_steps
 from rustray._fingerprints.files.loading import LoadedValue
 from rustray._fingerprints.files.stamps import WRITES, Paths, Use
 from rustray._fingerprints.values import modules
-from rustray._fingerprints.values.comparison import member_of
+from rustray._fingerprints.values.comparison import IF_ANY, member_of
 from rustray._fingerprints.values.parts import PartHasher
 
 _files: dict[str, dict[str, bool]] = defaultdict(dict)
@@ -57,7 +57,8 @@ def add_setup(hasher: PartHasher, with_versions: bool) -> None:
         title = f"the setup\n{number}"
         if re.fullmatch(r"[\w.<>-]+", name):  # a cell without `--name` has its id or its source here
             title = f"the setup step `{name}`"
-        if hasher.counts(part := member_of("the setup", title)):
+        part = SETTINGS + IF_ANY if step.name == SETTINGS else member_of("the setup", title)
+        if hasher.counts(part):
             hasher.add_plain(part, key.digest)
             if key.doubt:
                 hasher.doubts[part] = key.doubt

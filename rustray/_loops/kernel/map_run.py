@@ -19,7 +19,7 @@ from rustray._cells.code.cell_source import CellCode
 from rustray._cells.duplicates import DuplicateRunError
 from rustray._cells.kernel.cell import Cell, cell_id, cell_number
 from rustray._cells.kernel.named_cells import named_cells
-from rustray._cells.kernel.process_state import note_mlflow_run, note_pyro_parameters, note_settings
+from rustray._cells.kernel.process_state import note_mlflow_run, note_pyro_parameters, prepare_settings
 from rustray._cells.kernel.uploads import showing_upload
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.options import RemoteOptions
@@ -75,7 +75,7 @@ async def run_loop_cell(
         execution, replay = elements.execution, elements.replay
         assert execution
         of_workers = elements.plan.code
-        note_settings(shell, of_workers)
+        prepare_settings(shell, of_workers, is_loop=True)
         note_mlflow_run(of_workers, shell.user_ns)
         note_pyro_parameters(of_workers, shell.user_ns, name)
         start = functools.partial(_new_run, shell, execution, name=name, source=code.source)

@@ -37,7 +37,7 @@ from rustray._cells.kernel.process_state import (
     note_joblib_backend,
     note_mlflow_run,
     note_pyro_parameters,
-    note_settings,
+    prepare_settings,
 )
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.kernel.wanted import names_for_last_line, runs_unseen_code
@@ -206,7 +206,7 @@ def _run(
         ranks = prepared.ranks
     cell = _new_cell(shell, options, code, number, file, own=own)
     session = notebook_session()
-    note_settings(shell, code, is_workspace=prepared is not None)
+    prepare_settings(shell, code, is_workspace=prepared is not None)
     note_mlflow_run(code, shell.user_ns)
     note_joblib_backend(code, shell.user_ns)
     if prepared is None:

@@ -59,17 +59,6 @@ def test_force_keeps_the_values_if_the_repair_collects_the_bad_inputs(notebook: 
     assert notebook.run("ratios, failed").value == "([1.0, 0.25], [0])"
 
 
-def test_each_kind_of_remote_cell_names_a_lost_setting(notebook: Notebook) -> None:
-    run_fresh(notebook, "import msgspec", line="")
-    bodies = "\nmsgspec.__name__", " --map\nfor x in [1]: str(msgspec)"
-    for number, body in enumerate(bodies):
-        notebook.run(f"msgspec.option_{number} = 1")
-        (note,) = notebook.run(f"%%remote{body}").text["stderr"].splitlines()
-        assert f"`msgspec.option_{number}` stays in the notebook" in note
-    shown = notebook.run("%%remote --map\nmsgspec.above = 1\nfor x in [1]: str(msgspec)")
-    assert "`msgspec.above` stays in the notebook" in shown.text["stderr"]
-
-
 def test_the_files_of_saved_iterations_are_compared_with_ordered_lines(
     notebook: Notebook, tmp_path: Path
 ) -> None:
