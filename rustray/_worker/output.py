@@ -26,6 +26,7 @@ from rustray._base.wire.messages.tasks import Logged, Notice, Printed
 from rustray._client.records import OutputChannel, Running, Task
 from rustray._console.transcript import UNENDED, OutputLimit, counted
 from rustray._integrations import worker_setup
+from rustray._integrations.program_output import ProgramPipe
 from rustray._worker import displays
 from rustray._worker.channel import running
 from rustray._worker.screen import Screen
@@ -288,6 +289,11 @@ class TaskOutput:
             is_in_map=self._is_in_map,
         )
 
+    def pipe_programs(self) -> None:
+        """Call this in each worker. A warm zygote must not, because its forks would share the pipe."""
+        if isinstance(self._log, WorkerLog):
+            self._log.pipe.install()
+
     def remove_limits(self) -> None:
         """Send all text, however fast it is printed. Call this after `install`."""
         for stream in self._streams:
@@ -436,12 +442,13 @@ MAX_READ_BYTES = 1 << 20
 class WorkerLog:
     """The log file of a worker. The file descriptors 1 and 2 of the process write to it.
 
-    C libraries and child processes write directly to the file, and `read_new` returns this text. So the log contains
-    even the last output of a dying process.
+    C libraries write directly to the file, and programs write through `pipe`. `read_new` returns this text. So the log
+    contains even the last output of a dying process.
     """
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
+        self.pipe = ProgramPipe(fd)
         self._reader: int | None = None
         self._position = os.fstat(fd).st_size
         self._unread = b""
@@ -464,6 +471,7 @@ class WorkerLog:
 
     @property
     def has_new(self) -> bool:
+        self.pipe.copy()
         # `lseek` takes half the time of `fstat`, and this runs after each task.
         return bool(self._unread) or os.lseek(self._fd, 0, os.SEEK_END) != self._position
 

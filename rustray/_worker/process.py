@@ -259,6 +259,7 @@ class Worker:
         kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
+        self._output.pipe_programs()
         host.import_joblib_backend = lambda: importlib.import_module("rustray.util.joblib")
         host.replaced_libraries = self._libraries.replaced
         self._session.process_context = ProcessContext()

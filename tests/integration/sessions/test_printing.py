@@ -167,6 +167,57 @@ class TestPrinting:
         assert output.count("the log of a worker was full") == 1
         assert output.count("after the cut") == 1
 
+    def test_a_program_that_opens_its_output_again_loses_no_lines(self, tmp_path):
+        output = run_program(
+            """
+            import os, subprocess, sys, rustray
+            rustray.init(num_cpus=1)
+            LOOP = "for i in $(seq 20); do echo {} $i. >/dev/std{}; done"
+
+            @rustray.remote
+            def speak():
+                subprocess.run(LOOP.format("inherited", "out"), shell=True)
+                subprocess.run(LOOP.format("passed", "err"), shell=True, stderr=sys.stdout)
+                os.system(LOOP.format("system", "out"))
+
+            rustray.get(speak.remote())
+            print("finished")
+            """,
+            folder=tmp_path,
+        )
+        lines = [line.rpartition(") ")[2] for line in output.splitlines()]
+        expected = [f"{way} {i}." for way in ("inherited", "passed", "system") for i in range(1, 21)]
+        assert lines[-61:] == [*expected, "finished"]
+
+    def test_programs_keep_the_streams_that_a_task_gives_them(self, tmp_path):
+        run_program(
+            """
+            import os, pickle, stat, subprocess, sys, rustray
+            from pathlib import Path
+            rustray.init(num_cpus=1)
+
+            @rustray.remote
+            def check():
+                assert subprocess.getoutput("echo a; echo b >&2") == "a\\nb"
+                with open("given", "w") as file:
+                    subprocess.run(["echo", "c"], stdout=file)
+                    saved = os.dup(1)
+                    os.dup2(file.fileno(), 1)
+                    os.system("echo d")
+                    subprocess.run(["echo", "e"])
+                    os.dup2(saved, 1)
+                assert Path("given").read_text() == "c\\nd\\ne\\n"
+                assert os.system("head -c 300000 /dev/zero | tr '\\\\0' '\\\\r'; exit 3") == 3 << 8
+                assert stat.S_ISREG(os.fstat(1).st_mode)
+                is_file = "import os, stat; assert stat.S_ISREG(os.fstat(1).st_mode)"
+                subprocess.run([sys.executable, "-c", is_file], start_new_session=True, check=True)
+                assert pickle.loads(pickle.dumps(os.system)) is os.system
+
+            rustray.get(check.remote())
+            """,
+            folder=tmp_path,
+        )
+
     def test_output_of_c_libraries_and_child_processes(self, tmp_path):
         output = run_program(
             """
