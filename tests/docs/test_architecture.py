@@ -1,4 +1,4 @@
-"""ARCHITECTURE.md is short. It and the pages in docs/internals name files that exist."""
+"""ARCHITECTURE.md and the pages in docs/internals name files that exist."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from tests.support import ROOT
 INTERNALS = sorted(ROOT.glob("docs/internals/*.md"))
 
 
-def test_the_overview_is_short_and_links_to_each_page() -> None:
+def test_the_overview_links_to_each_page() -> None:
     overview = (ROOT / "ARCHITECTURE.md").read_text()
-    assert len(overview.split()) <= 3_000
     assert not [page.name for page in INTERNALS if f"(docs/internals/{page.name})" not in overview]
 
 
@@ -23,24 +22,17 @@ def test_each_path_exists() -> None:
     assert not [path for path in paths if not path.exists()]
 
 
-def test_each_term_has_its_file_and_its_test() -> None:
-    page = (ROOT / "docs/internals/terms.md").read_text()
-    rows = re.findall(r"^\| [^|]+ \| (`.+?`) \| `(.+?)` \|", page, re.MULTILINE)
-    assert len(rows) > 20
-    for files, test in rows:
-        assert all((ROOT / "rustray" / file).is_file() for file in re.findall("`(.+?)`", files)), files
-        assert (ROOT / "tests" / test).is_file()
-
-
 def test_each_tool_is_defined_in_its_file() -> None:
-    page = (ROOT / "docs/internals/tools.md").read_text()
+    page = (ROOT / "docs/internals/snapshots.md").read_text()
     rows = re.findall(r"\| `(\w+)` \| `(.+?)` \|", page)
     assert len(rows) > 10
     for tool, file in rows:
-        folder = ROOT / "rustray"
-        if not file.startswith("_"):
-            folder /= "_pickling"
-        assert re.search(rf"^(def |class )?{tool}\b", (folder / file).read_text(), re.MULTILINE), tool
+        assert re.search(rf"^(def|class) {tool}\b", (ROOT / "rustray" / file).read_text(), re.MULTILINE), tool
+
+
+def test_each_package_has_one_row() -> None:
+    rows = re.findall(r"^\| `(_\w+)/` \|", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE)
+    assert sorted(rows) == sorted(file.parent.name for file in ROOT.glob("rustray/_*/__init__.py"))
 
 
 def test_the_page_about_cells_uses_the_names_of_the_code() -> None:

@@ -2,7 +2,7 @@
 
 The node that wants an object opens a bulk channel to the node that has it. All objects from there use this channel. So
 large objects do not delay the ordered messages between the two nodes. Several objects take turns, one chunk at a time.
-After a lost connection, a pull continues from its last byte. docs/internals/messages.md has the messages.
+After a lost connection, a pull continues from its last byte.
 """
 
 from __future__ import annotations

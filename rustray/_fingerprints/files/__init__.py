@@ -12,10 +12,9 @@ Start with `observer`.
 has changed. Users add `resume=True` only after a failure, often after they have repaired a data file. By then, the
 elements have run, and it is too late to ask which files they have read. So the first run must record this.
 
-The simpler design needs no observer: it looks for strings that name files. Our first design did only that, and resume
-checked the files in the inputs. This misses a path that no string of the program names, such as one that an element
-reads from another file. Nor does a string show whether its file is an input or an output. Strings still count
-(`names`), because compiled code opens files without an event.
+The simpler design needs no observer: it looks for strings that name files. This misses a path that no string of the
+program names, such as one that an element reads from another file. Nor does a string show whether its file is an input
+or an output. Strings still count (`names`), because compiled code opens files without an event.
 
 All maps pay for this, also those that never fail. Python cannot remove an audit hook, so a worker keeps it. Each file
 that an element opens gets a stamp, which takes some tens of microseconds on a local disk. After a batch has read files,

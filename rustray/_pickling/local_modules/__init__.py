@@ -10,9 +10,9 @@ Nothing else is sent, so the task silently computes with the old `TAX`. Two simp
 
 - cloudpickle can send the module's functions by value, with their global variables. That fails if a function uses a
   lock. And a task that also imports the module gets a second one, with the old `TAX`.
-- A worker can import the module, and then replace its variables with copies of the driver's. We did this first. But
-  each snapshot then contains all data that the code can read, although the worker's import has just created it. And a
-  copy is another object than the one that the import has registered elsewhere.
+- A worker can import the module, and then replace its variables with copies of the driver's. But each snapshot then
+  contains all data that the code can read, although the worker's import has just created it. And a copy is another
+  object than the one that the import has registered elsewhere.
 
 So we send only the difference between the import and the present state. The cost is this package: each process records
 what its imports have created, and the driver compares the modules with these records. The rules are:

@@ -2,7 +2,6 @@
 
 Each message is a class with typed fields. Its base classes name the directions in which it may be sent. A receiver
 accepts one direction (`wire.codec`), and passes each message to the handler of its class (`Dispatcher`).
-`docs/internals/messages.md` is generated from these classes.
 
 Start with `tasks`, the messages between a submitter and a worker.
 """

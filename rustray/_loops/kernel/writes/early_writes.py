@@ -4,7 +4,7 @@ Writing always would be simpler, and a failed loop would always look like the pl
 iterations. It would add rows to an older list or file twice, or read an array that the first attempt has changed. So
 such a loop waits with its writes until all iterations have succeeded.
 
-docs/internals/large-loops.md describes how the other processes free the written values.
+docs/internals/loops.md describes how the other processes free the written values.
 """
 
 from __future__ import annotations
