@@ -48,6 +48,8 @@ from rustray._client.tasks import Tasks, is_retried_on
 from rustray._pickling import serialize
 
 MAX_IN_FLIGHT = 4096
+DEPOSIT_BYTES = 1 << 20
+"""The head keeps at most this much of one caller's calls for an actor that starts."""
 CONFIRM_S = 0.05
 """Seconds after which an actor without a confirmed hold is looked up again."""
 
@@ -98,6 +100,7 @@ class ActorChannel:
         self.queue: deque[Task] = deque()
         self.incomplete: dict[int, Task] = {}
         self.in_flight: dict[int, Task] = {}
+        self.deposited: list[Task] = []  # see `ConnectActor.calls`
         self._interrupted: list[Task] = []
         """Started calls of a dead process, until the node reports whether the actor restarts."""
         self._retried: set[int] = set()
@@ -143,6 +146,8 @@ class ActorChannel:
                     self._fail_queue()
                 elif self.queue:
                     self._connect()
+                if self.deposited and not self.queue:
+                    self._deposit()  # now, because this channel may be gone before the next tick
             elif self._state is OPEN:
                 self._send_queue(self._connection, limit)
             self.keep_alive.switch(bool(self.in_flight or self.queue or self._interrupted or self.incomplete))
@@ -183,6 +188,28 @@ class ActorChannel:
             call.retries = task.retries
             call.retry_exceptions = serialize(task.retry_exceptions).pickle
         return call
+
+    def hand_over(self) -> None:
+        """Let no call that is ready stay only in this process. The caller has the lock.
+
+        While the actor starts, the head keeps a copy of the first calls. It cannot hold objects for them.
+        """
+        self.dispatch(math.inf)
+        if self._connection is None:
+            self._deposit()
+
+    def _deposit(self) -> None:
+        ready = []
+        size = 0
+        for task in self.unfinished():
+            size += task.weight
+            if task.state is not QUEUED or _objects_of(task) or size > DEPOSIT_BYTES:
+                break
+            ready.append(task)
+        if ready != self.deposited:
+            self.deposited = ready
+            calls = RunTasks(list(map(self._call_of, ready)), self._actors.tasks.project.packed)
+            self._actors.send(ConnectActor(self.id, self.worker, calls=calls))
 
     @property
     def has_backlog(self) -> bool:
@@ -316,6 +343,9 @@ class ActorChannel:
             self.worker = worker
             self._actors.reactor.add(connection, self._on_messages, lambda: self._on_closed(connection))
             self.dispatch()
+            if self.is_lasting:  # the first message lets the actor discard the copy from the head
+                self.deposited = []
+                connection.send([RunTasks([])])
             self._retried.clear()
 
     def on_restarting(self, text: str) -> None:
@@ -572,7 +602,8 @@ class Actors:
         lasting = [one for one in self.channels() if isinstance(one, ActorChannel) and one.is_lasting]
         for channel in lasting:
             if channel.queue:
-                channel.dispatch(math.inf)
+                with self.lock:
+                    channel.hand_over()
         return lasting
 
     def _dismiss_calls(self, channel: ActorTarget) -> None:

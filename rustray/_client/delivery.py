@@ -17,23 +17,26 @@ from rustray._client.records import BLOCK, SENT, WAITING, Task
 if TYPE_CHECKING:
     from rustray._client.session import Session
 
+CONNECT_S = 1.0
+"""Seconds to wait for a connection that may be on its way. Then the head has ignored the deposited calls."""
+
 
 def deliver_calls(session: Session, timeout: float) -> None:
-    """Wait until lasting actors have the calls of this process. Name the calls that will not run."""
-    deadline = time.monotonic() + timeout
+    """Wait until lasting actors or the head have the calls of this process. Name the calls that will not run."""
+    began = time.monotonic()
     with session.objects.lock:
         calls = [task for channel in session.actors.send_lasting() for task in channel.unfinished()]
         lost = [task for task in calls if task.state is WAITING]
         for task in lost:  # the later calls run, as after an argument that has failed
             session.tasks.cancel(task, force=False, recursive=False)
     with contextlib.suppress(KeyboardInterrupt, SessionError):
-        while time.monotonic() < deadline and _unsent(session):
+        while (waited := time.monotonic() - began) < timeout and _unsent(session, waited > CONNECT_S):
             time.sleep(0.01)  # the background thread connects and sends in the meantime
         if session.info.get("on_gateway"):  # its store ends with this program
             for oid in {entry.id for task in calls for entry in task.pins if entry.state == BLOCK}:
                 copy = CopyToNodes(oid, [node_of(session.client)], 2, [], keep=False)
                 session.requests.query_until_answered(copy)
-    lost += _unsent(session)
+    lost += _unsent(session, trusts_head=True)
     for name, count in Counter(task.target.name_of(task) for task in lost).items():
         print(
             f"rustray: {counted(count, 'call')} of {name}() could not be delivered, because the actor or an argument "
@@ -42,11 +45,11 @@ def deliver_calls(session: Session, timeout: float) -> None:
         )
 
 
-def _unsent(session: Session) -> list[Task]:
+def _unsent(session: Session, trusts_head: bool) -> list[Task]:
     with session.objects.lock:
         return [
             task
             for channel in session.actors.send_lasting()
-            for task in channel.unfinished()
+            for task in channel.unfinished()[len(channel.deposited) if trusts_head else 0 :]
             if task.state < SENT or channel.has_backlog
         ]

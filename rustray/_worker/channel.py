@@ -25,6 +25,7 @@ from rustray._base.wire.messages.tasks import (
     Outcome,
     Pickled,
     Printed,
+    RunTasks,
     Several,
     Streamed,
     StreamItem,
@@ -99,6 +100,7 @@ class ResultSender:
     """How many values of each generator were taken, by the number of its task."""
     arguments: dict[int, list[ObjectRef]] = field(default_factory=dict)
     """The objects that this process holds for each unanswered call: see `Call.held`."""
+    deposit: RunTasks | None = None  # see `ConnectActor.calls`
     function: bytes = b""  # the key of the function of a lease
     name: str = ""  # the name of this function
     process_context: Changes = UNCHANGED

@@ -469,6 +469,7 @@ class Worker:
             serve.group,
             to_node=node.send,
             before_results=node.blocks.flush,
+            deposit=serve.calls,
         )
         self._channels[serve.lease] = channel
         self._session.reactor.add(
@@ -478,6 +479,7 @@ class Worker:
         )
 
     def _on_messages(self, channel: ResultSender, messages: Sequence[object]) -> None:
+        channel.deposit = None
         for message in messages:
             match message:
                 case RunTasks():
@@ -531,6 +533,7 @@ class Worker:
         if self._actor is None:
             self._inbox.drop(channel)
         else:  # its calls still run
+            self._on_messages(channel, [channel.deposit])
             self._actor.cancel_abandoned()
         self._functions.end_lease(channel.lease)
         if self._is_spent and self._interruption.current is None:

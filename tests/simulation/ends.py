@@ -33,14 +33,10 @@ class Ends:
         self._last: dict[tuple[SimulatedWorker, int], int] = {}
         """The call that each process of an actor has started last, by caller."""
         self._ended: dict[int, float] = {}
-        self._constructed: dict[bytes, float] = {}
 
     def on_submitted(self, client: int, task: Task) -> None:
         if task.target.is_actor:
             self._calls[client, task.number] = task.target.key, self._cluster.clock.now
-
-    def on_constructed(self, actor: bytes) -> None:
-        self._constructed[actor] = self._cluster.clock.now
 
     def on_caller_ended(self, client: int) -> None:
         self._ended.setdefault(client, self._cluster.clock.now)
@@ -68,8 +64,6 @@ class Ends:
         for (client, number), (actor, submitted) in self._calls.items():
             record = head.state.actors.get(actor)
             has_lasted = record is not None and record.state == state_records.ALIVE and not record.incarnation
-            is_handed_over = (
-                self._ended.get(client, 0.0) > max(submitted, self._constructed.get(actor, 0.0)) + HAND_OVER_S
-            )
+            is_handed_over = self._ended.get(client, 0.0) > submitted + HAND_OVER_S
             if has_lasted and is_handed_over and (client, number) not in self._started:
                 yield f"call {client:x}:{number} of the actor {actor.hex()} was lost with its caller"

@@ -39,6 +39,7 @@ class _Lease:
         self.client = client
         self.connection = connection
         self.page = page
+        self.deposit: RunTasks | None = None
 
 
 class SimulatedWorker:
@@ -107,6 +108,7 @@ class SimulatedWorker:
         at = _Lease(
             serve.lease, serve.client, connection, LeasePage.received(self.session.fd(), writable=True)
         )
+        at.deposit = serve.calls
         self.leases[serve.lease] = at
         self.session.reactor.add(
             connection, lambda messages: self._on_messages(at, messages), lambda: self._on_closed(at)
@@ -126,7 +128,6 @@ class SimulatedWorker:
             )
             return
         self._constructed = True
-        self.cluster.checks.ends.on_constructed(self.actor)
         self.session.send(client_node.ActorConstructed(self.actor, []))
         self._next()
 
@@ -152,6 +153,7 @@ class SimulatedWorker:
     # -- messages of clients
 
     def _on_messages(self, lease: _Lease, messages: list[FromSubmitter]) -> None:
+        lease.deposit = None
         for message in messages:
             match message:
                 case RunTasks() if self.blocked and self.actor is None:
@@ -187,6 +189,8 @@ class SimulatedWorker:
         self.leases.pop(lease.number, None)
         if self.actor is None:
             self.queue = deque(at for at in self.queue if at[0] is not lease)
+        elif lease.deposit is not None:
+            self._on_messages(lease, [lease.deposit])
 
     # -- running
 

@@ -19,6 +19,7 @@ from rustray._base.wire.codec import from_plain, to_plain
 from rustray._base.wire.messages import Dispatcher, client_node, node_head
 from rustray._base.wire.messages.queries import DescribeActor, FoundActor, ReplaceActorCode
 from rustray._base.wire.messages.specs import ActorSpec
+from rustray._base.wire.messages.tasks import RunTasks
 from rustray._cluster.head import commands, state_records
 from rustray._cluster.head.actor_starts import ActorStarts, actor_event
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, refusal
@@ -417,6 +418,8 @@ class ActorCallers(HeadPart):
         """By actor, the clients that are connected to it."""
         self._unknown: dict[bytes, tuple[float, set[ClientNumber]]] = {}
         """By unregistered actor: the time of the first call, and the waiting clients."""
+        self._deposits: dict[bytes, dict[ClientNumber, RunTasks]] = {}
+        """By actor that is not alive yet, the calls of its callers, which may have ended: see `ConnectActor.calls`."""
         self._errors: dict[bytes, client_node.ActorDead] = {}
         self.last_exits: dict[bytes, WorkerExit] = {}
         """By actor, how its last process has ended. The replicated state has only the whole text."""
@@ -434,6 +437,10 @@ class ActorCallers(HeadPart):
         actor = message.actor
         self._nodes.by_name[node].clients.add(client)
         record = self._state.actors.get(actor)
+        if message.calls and (
+            record is None or record.state in (state_records.PENDING, state_records.RESTARTING)
+        ):
+            self._deposits.setdefault(actor, {})[client] = message.calls
         if record is None:
             self._unknown.setdefault(actor, (self._now(), set()))[1].add(client)
         elif record.state == state_records.DEAD:
@@ -452,10 +459,12 @@ class ActorCallers(HeadPart):
             return
         self._waiting[record.id].discard(client)
         self._connected[record.id].add(client)
-        link.send(node_head.ConnectCaller(client, record.id))
+        link.send(
+            node_head.ConnectCaller(client, record.id, self._deposits.get(record.id, {}).pop(client, None))
+        )
 
     def connect_waiting(self, record: state_records.ActorRecord) -> None:
-        for client in sorted(self._waiting.get(record.id, ())):
+        for client in sorted({*self._waiting.get(record.id, ()), *self._deposits.get(record.id, ())}):
             self._connect(client, record)
 
     def on_client_gone(self, client: ClientNumber) -> None:
@@ -485,6 +494,7 @@ class ActorCallers(HeadPart):
     def on_dead(self, actor: bytes, *, is_intended: bool) -> None:
         """Notify the creator and the callers of a dead actor."""
         self.last_exits.pop(actor, None)
+        self._deposits.pop(actor, None)
         clients = self._connected.pop(actor, set()) | self._waiting.pop(actor, set())
         for client in {ids.owner_of(actor), *clients}:
             self._send_dead(client, actor, is_intended=is_intended)

@@ -79,7 +79,7 @@ class HostedActors:
         local = self._clients.connected.get(client)
         if local is not None:
             local.awaited.pop(actor, None)
-        serve = client_node.Serve(self._last_channel, client, {})
+        serve = client_node.Serve(self._last_channel, client, {}, calls=message.calls)
         self._leases.open_lease_channel(worker, serve, client_node.ActorConnected(actor, worker.client))
 
     # -- hosted actors ---------------------------------------------------------------------------------

@@ -96,6 +96,9 @@ class Relays:
         relay = _Relay(self._last, node, ours, LeasePage(page, writable=True), NO_CLIENT, worker)
         self._add(relay)
         self._neighbours.send(node, OpenRelay(relay.number, client, message))
+        # The actor then runs the calls that the client has left with the head.
+        if self._neighbours.is_down(node):
+            self._close(relay)
         return relay.number, theirs.detach(), page
 
     def end(self, number: int, last_message: NodeToClient | None) -> None:

@@ -151,7 +151,8 @@ class TestTheCallerEnds:
             journal.add.remote("running", gate)
             journal.add_size.remote(bytes(LARGE))
             eventually(lambda: not journal._channel.queue)
-            os._exit(1)
+            with journal._channel._lock:  # another thread may be sending the last call
+                os._exit(1)
 
         rustray.wait([ref := call.remote(journal)], timeout=WAIT_S)
         with pytest.raises(rustray.errors.WorkerCrashedError):
@@ -228,8 +229,24 @@ class TestTheCallerEnds:
         eventually(lambda: not any(map(is_running, pids)))
         assert not ticks(tmp_path / "runs")
 
+    @pytest.mark.parametrize("end", ["exit", "killed"])
+    def test_calls_wait_for_an_actor_that_starts(
+        self, standalone: Cluster, tmp_path: Path, gate: Gate, end: str
+    ) -> None:
+        code = """
+        journal = rustray.remote(Journal).options(name="j", lifetime="detached").remote(gate)
+        journal.add.remote("first")
+        rustray.cancel(journal.add.remote("cancelled"))
+        journal.add_size.remote(bytes(1000))
+        eventually(lambda: len(journal._channel.deposited) == 2)
+        rustray.nodes()  # the head has the calls now
+        """
+        assert finish(start_caller(standalone, tmp_path, code), end) == ""
+        gate.open()
+        assert rows_of(rustray.get_actor("j"), 2) == ["first", 1000]
+
     @pytest.mark.parametrize("starts_in_time", [True, False])
-    def test_a_program_waits_for_an_actor_that_starts(
+    def test_a_program_waits_for_an_actor_that_needs_a_large_argument(
         self, standalone: Cluster, tmp_path: Path, gate: Gate, starts_in_time: bool
     ) -> None:
         code = f"""
@@ -246,9 +263,36 @@ class TestTheCallerEnds:
         """
         printed = finish(start_caller(standalone, tmp_path, code), "exit")
         gate.open()
-        rows = ["first", LARGE] if starts_in_time else []
+        rows = ["first", LARGE] if starts_in_time else ["first"]
         assert rows_of(rustray.get_actor("j"), len(rows)) == rows
-        assert printed == "" if starts_in_time else "1 call of Journal.add_size()" in printed
+        assert (
+            printed == "" if starts_in_time else printed.startswith("rustray: 1 call of Journal.add_size()")
+        )
+
+    def test_a_cancelled_call_of_an_actor_that_starts_never_runs(self, gate: Gate) -> None:
+        rustray.remote(Journal).options(name="j", lifetime="detached").remote(gate)
+        ref = rustray.get_actor("j").add.remote("cancelled")
+        eventually(lambda: ref._entry.task.target.deposited)
+        current().objects.settle_drops()
+        rustray.cancel(ref)
+        rustray.nodes()  # the head knows it now
+        gate.open()
+        assert rows_of(rustray.get_actor("j"), 0) == []
+
+    def test_calls_for_an_actor_that_starts_run_once_if_their_caller_stays(
+        self, standalone: Cluster, tmp_path: Path, gate: Gate
+    ) -> None:
+        code = """
+        journal = rustray.remote(Journal).options(name="j", lifetime="detached").remote(gate)
+        ref = journal.add.remote("once")
+        eventually(lambda: journal._channel.deposited)
+        gate.open()
+        rustray.get(ref)
+        journal.add.remote("last")
+        """
+        finish(start_caller(standalone, tmp_path, code), "exit")
+        time.sleep(0.2)  # for a wrong repeat
+        assert rows_of(rustray.get_actor("j"), 2) == ["once", "last"]
 
 
 class TestTheActorEnds:
@@ -373,11 +417,13 @@ class TestNames:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_starting", [False, True])
 def test_calls_through_a_gateway_run_after_its_end(
     standalone: Cluster,
     tmp_path: Path,
     gate: Gate,
     monkeypatch: pytest.MonkeyPatch,
+    is_starting: bool,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     folder = tmp_path_factory.mktemp("rr")
@@ -385,10 +431,10 @@ def test_calls_through_a_gateway_run_after_its_end(
     monkeypatch.setenv("RUSTRAY_RUNTIME_DIR", str(folder))
     monkeypatch.setenv(TOKEN_VARIABLE, standalone.token)
     monkeypatch.setenv("RUSTRAY_TLS_DIR", standalone.tls_folder)
-    sizes = [50_000] * 200 + [LARGE]
+    sizes = [1, 2] if is_starting else [50_000] * 200 + [LARGE]
     code = f"""
         assert current().info["on_gateway"]
-        journal = rustray.remote(Journal).options(name="j", lifetime="detached").remote()
+        journal = rustray.remote(Journal).options(name="j", lifetime="detached").remote(gate if {is_starting} else None)
         journal.add.remote("first", gate)
         gate.wait_for_waiters()
         for size in {sizes}:

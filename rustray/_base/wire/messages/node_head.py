@@ -20,6 +20,7 @@ from rustray._base.wire.messages.directions import (
     Reported,
 )
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, Environment, JobSpec, NodeSpec
+from rustray._base.wire.messages.tasks import RunTasks
 
 DISCONNECTED_S = 24 * 3600.0
 """Seconds for which the head keeps the job of a silent gateway. Its machine may sleep, or have no network."""
@@ -341,6 +342,7 @@ class ConnectCaller(HeadToNode):
 
     client: ClientNumber
     actor: Id
+    calls: RunTasks | None = None  # see `ConnectActor.calls`
 
 
 # -- copies of objects -------------------------------------------------------------------------------------
