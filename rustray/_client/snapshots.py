@@ -11,6 +11,7 @@ For a task, a variable is like an argument:
 from __future__ import annotations
 
 import functools
+import operator
 import pickle
 import sys
 import threading
@@ -70,8 +71,13 @@ class Sources:
             if type(variable.value) not in ATOMS or sys.getsizeof(variable.value) >= INLINE_LIMIT
         ]
         self.refs = list(map(weakref.ref, refs))  # they may also be inside a list or an object
+        # A local module may have them too. Its record of edits keeps a replaced value until the next comparison.
+        self._scope = watch.scope if refs else None
+        self._revisions = self._scope.revisions() if self._scope else []
 
     def are_gone(self) -> bool:
+        if self._scope and not all(map(operator.is_, self._revisions, self._scope.revisions())):
+            return True
         return any(id(read()) != known for read, known in self._variables) or any(
             ref() is None for ref in self.refs
         )

@@ -168,30 +168,36 @@ class _TrialFile(BytesIO):
         return super().write(data)
 
 
+class _TrialPickler(ByValuePickler):
+    """As a class inside a function, it would keep the edits in a cycle, and with them an actor that is replaced."""
+
+    def __init__(self, file: BytesIO, replaced: set[int]) -> None:
+        super().__init__(file, 5)
+        self._replaced = replaced
+        self.kept: list[object] = []
+
+    def persistent_id(self, value: object) -> int | None:
+        cls = type(value)
+        is_imported = id(value) in origins.nodes and id(value) not in self._replaced
+        # When a copy is deleted, it may close or remove what the original uses.
+        if is_imported or issubclass(cls, FunctionType | type | ModuleType) or hasattr(cls, "__del__"):
+            self.kept.append(value)
+            return len(self.kept) - 1
+        return None
+
+
 def can_unpickle(edits: Sequence[Edit], changes: ScopeChanges) -> bool:
     """Return whether these edits can be restored from a pickle, by trying it in this process.
 
     For example, a subclass of `tuple` with its own `__new__` may be pickled without an error, but fail to load.
     """
-    kept: list[object] = []
-
-    class Pickler(ByValuePickler):
-        def persistent_id(self, value: object) -> int | None:
-            cls = type(value)
-            is_imported = id(value) in origins.nodes and id(value) not in changes.replaced
-            # When a copy is deleted, it may close or remove what the original uses.
-            if is_imported or issubclass(cls, FunctionType | type | ModuleType) or hasattr(cls, "__del__"):
-                kept.append(value)
-                return len(kept) - 1
-            return None
-
     file = _TrialFile()
-    pickler = Pickler(file, 5)
+    pickler = _TrialPickler(file, changes.replaced)
     try:
         with collecting():
             pickler.dump(edits)
         unpickler = NumberedUnpickler(BytesIO(file.getvalue()))
-        unpickler.objects = kept
+        unpickler.objects = pickler.kept
         unpickler.load()
         copies = unpickler.memo.copy()
         return all(_has_same_items(value, copies[number]) for number, value in pickler.memo.copy().values())

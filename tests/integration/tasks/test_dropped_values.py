@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import uuid
 
 import numpy as np
 import pytest
@@ -96,3 +97,25 @@ def test_a_waiting_task_keeps_the_actor_of_its_call(tmp_path):
     gate.open()
     assert rustray.get(ref, timeout=WAIT_S) == pid
     eventually(lambda: not is_running(pid))
+
+
+@pytest.mark.parametrize("is_notebook", [False, True], ids=["script", "notebook"])
+@pytest.mark.parametrize("place", ["lab.MODEL", "lab.MODELS['best']"])
+def test_an_actor_that_is_replaced_in_a_local_module_frees_its_resources(
+    tmp_path, monkeypatch, place, is_notebook
+):
+    name = f"lab_{uuid.uuid4().hex}"
+    (tmp_path / f"{name}.py").write_text("MODEL = None\nMODELS = {}\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    source = f"import {name} as lab" + ASK.format(place=place)
+    names = program(source, Model=rustray.remote(num_cpus=CPUS)(Model))
+    pids = set()
+    for _ in range(2):
+        if is_notebook:
+            current().code.expire()
+        exec(f"{place} = Model.remote()", names)
+        pids.add(rustray.get(eval(place, names).pid.remote(), timeout=WAIT_S))
+        assert rustray.get(names["ask"].remote()) in pids
+    assert len(pids) == 2
+    exec(f"{place} = None", names)
+    eventually(lambda: not any(map(is_running, pids)))
