@@ -6,6 +6,7 @@ Then the variable is not ordered. A worker makes such a write in its own copy, a
 from __future__ import annotations
 
 import ast
+import re
 import sys
 from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Mapping, Sequence
@@ -15,7 +16,11 @@ from rustray._cells.code.assigned_names import top_level
 from rustray._loops.compiler.effects import Effects, is_plain_attribute
 from rustray._loops.compiler.reach import Reach
 from rustray._loops.compiler.syntax import blocks_of, chain_of, head_of, root_of
-from rustray._loops.scratch import Scratch, entries_of, holders_of
+from rustray._loops.scratch import Refill, Scratch, entries_of, holders_of
+from rustray._maps.worker.references import owns_memory
+from rustray._values.overlaps import is_array
+
+_ALL_ITEMS = re.compile(r"\w+\[(:|\.\.\.|, )+\]")
 
 
 class Setting(NamedTuple):
@@ -40,7 +45,7 @@ class ScratchProof(NamedTuple):
 
 def prove_scratch(name: str, effects: Effects) -> ScratchProof | None:
     scope = effects.scope
-    value = scope.outside[name]
+    value: Any = scope.outside[name]
     settings: dict[ast.stmt, list[Setting]] = {}
     targets = []
     for node in top_level(scope.statements):
@@ -51,6 +56,13 @@ def prove_scratch(name: str, effects: Effects) -> ScratchProof | None:
     changes = [part for part in effects.changes(*scope.statements) if root_of(part) == name]
     if not settings or changes != targets:
         return None
+    steps = {statement: Step([setting.key], setting.value) for statement, (setting,) in settings.items()}
+    if is_array(value):
+        # In a worker, a view in another variable would not share the memory of the array.
+        reach = Reach(scope, name, [value])
+        is_alone = name in scope.variables.unshared and owns_memory(value) and value.flags.writeable
+        keys = keys_before_each_use(scope.statements, steps, reach) if is_alone else ()
+        return ScratchProof(Refill(name, keys), settings, reach) if keys else None
     paths: set[Any] = {setting.key for (setting,) in settings.values()}
     holders = {id(holder): holder for path in paths for holder in holders_of(value, path)}
     places = {(id(holders_of(value, path)[-1]), path[-1]): path for path in paths}
@@ -58,15 +70,19 @@ def prove_scratch(name: str, effects: Effects) -> ScratchProof | None:
     if replaces_holder or len(places) < len(paths):  # two paths may lead to the same dict
         return None
     reach = Reach(scope, name, holders.values())
-    steps = {statement: Step([setting.key], setting.value) for statement, (setting,) in settings.items()}
     keys = keys_before_each_use(scope.statements, steps, reach)
     if not keys or reach.is_in_module_or_class():
         return None
     return ScratchProof(Scratch(name, keys), settings, reach)
 
 
-def _path(target: ast.expr, value: object) -> tuple[object, ...]:
-    """Return the literal keys and the plain attributes that lead to the target of an assignment, or ()."""
+def _path(target: ast.expr, value: object) -> object:
+    """Return the literal keys and the plain attributes that lead to the target of an assignment, or ().
+
+    Return `...` for all items of an array.
+    """
+    if is_array(value):
+        return ... if _ALL_ITEMS.fullmatch(ast.unparse(target)) else ()
     path: list[object] = []
     for link in chain_of(target)[1:]:
         if path:

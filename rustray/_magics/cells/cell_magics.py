@@ -27,7 +27,7 @@ from rustray._base.errors import (
 )
 from rustray._base.text.command_line import parse_line
 from rustray._cells.cell_input import CellInput
-from rustray._cells.code.cell_source import CellCode, defines_with_constants, read_cell
+from rustray._cells.code.cell_source import CellCode, defines_with_constants, read_cell, refusing_deep_code
 from rustray._cells.code.scripts import with_script_variables
 from rustray._cells.kernel import cell_inputs
 from rustray._cells.kernel.arrival import fetch_needed
@@ -382,7 +382,7 @@ class CellMagics(Magics):
     @cell_magic
     @documented(REMOTE)
     def remote(self, line: str, cell: str) -> object:
-        with short_errors():
+        with short_errors(), refusing_deep_code():
             options = parse_remote(restore_braces(line))
             if options is None:
                 return None
@@ -397,7 +397,7 @@ class CellMagics(Magics):
     async def await_remote(self, line: str, cell: str) -> object:
         """Run `%%remote --map` in the kernel's event loop. `awaiting_loop_cell` writes the call of this method."""
         shell = self.shell
-        with short_errors():
+        with short_errors(), refusing_deep_code():
             parsed = parse_line(REMOTE, restore_braces(shell.var_expand(line, depth=1)))
             if parsed is None:
                 return None

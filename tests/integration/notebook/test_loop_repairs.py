@@ -50,6 +50,19 @@ def test_a_cell_without_a_loop_can_use_a_map(notebook: Notebook) -> None:
     assert notebook.run("list(rustray.map(work, [1, 2]))").value == FROM_WORKERS
 
 
+@pytest.mark.parametrize(
+    "body",
+    [
+        "y = " + " + ".join(f"{k} * abs(i)" for k in range(400)),
+        "if i < 0: y = 0" + "".join(f"\n    elif i == {k}: y = abs({k})" for k in range(300)),
+    ],
+    ids=["terms", "branches"],
+)
+def test_very_deep_code_is_refused_with_its_line(notebook: Notebook, body: str) -> None:
+    shown = notebook.run(f"%%remote --map\nfor i in range(2):\n    {body}")
+    assert re.search(r"line \d+ is part of a formula.*into a function", shown.text["stderr"])
+
+
 def test_a_call_with_n_jobs_gets_the_backend(notebook: Notebook) -> None:
     call = "out = Parallel(n_jobs=-1)(delayed(work)(x) for x in [1, 2])"
     refused = run_fresh(notebook, call, setup=f"{PIDS}\nfrom joblib import Parallel, delayed").text["stderr"]

@@ -213,6 +213,51 @@ def test_a_late_input_must_not_contain_a_scratch_object() -> None:
     assert_refused(cell, "one of its inputs contains this object", setup)
 
 
+# -- refilled arrays ---------------------------------------------------------------------------------------
+
+REFILL = "grid = grid.copy()\ndef weigh(): return slow(b)\ndef spoil(w):\n    w[0] += 1\n    return slow(w)\n"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "b[:] = i; ys.append(slow(b * 2))",
+        "b[...] = [i, 1, 2]; ys.append(weigh())",
+        "a[:] = i / 2; ys.append(slow(a))",
+        "grid[:, :] = np.arange(3) + i; ys.append((slow(grid), grid.copy()))",
+        "v = np.ones(3) * i; b[:] = v; v += 1; ys.append(slow(b + v))",
+        "b[:] = i; ys.append((slow(b), b))",
+        "b[:] = i; head = b[:2]; ys.append((slow(head), head.copy()))",
+        "if i == 4:;     continue; b[:] = i; ys.append(slow(b))",
+    ],
+)
+def test_each_iteration_fills_an_array_first(body: str) -> None:
+    assert_runs_in_workers(loop("i in range(5)", body), REFILL)
+
+
+def test_an_ordered_line_sees_the_array_of_its_iteration() -> None:
+    body = "b[:] = i % 3; y = slow(b); if y > best:;     best, winner = y, b.tolist()"
+    assert assert_like_plain(loop("i in range(5)", body), setup=SETUP).space["winner"] == [2, 2, 2]
+
+
+@pytest.mark.parametrize(
+    ("setup", "body"),
+    [
+        ("", "b[:2] = i; ys.append(slow(b))"),
+        ("", "b[:] = b + i; ys.append(slow(b))"),
+        ("", "y = weigh(); b[:] = i; ys.append(y + slow(b))"),
+        ("", "if i % 2:;     b[:] = i; ys.append(slow(b))"),
+        ("", "b[:] = i; ys.append(spoil(b))"),
+        ("", "b[:] = i; ys.append((slow(b), b[:2]))"),
+        ("", "grid[:] = i; ys.append((slow(grid), pd.DataFrame(grid, copy=False)))"),
+        ("head = b[:2]", "b[:] = i; ys.append(slow(head))"),
+        ("b = grid[0]", "b[:] = i; ys.append(slow(grid))"),
+    ],
+)
+def test_an_array_that_may_come_from_another_iteration_is_refused(setup: str, body: str) -> None:
+    assert_refused(loop("i in range(5)", body), f"{NOTHING_LEFT}|has changed|keeps a view", REFILL + setup)
+
+
 # -- estimators --------------------------------------------------------------------------------------------
 
 ESTIMATORS = """

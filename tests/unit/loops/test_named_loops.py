@@ -275,6 +275,7 @@ def advised_line(cell: str) -> str:
         NEST,
         "for size in [1, 2]:\n    out += experiment(size)",
         "for size in [1, 2]:\n    out += noisy(size)",
+        f"RandomForestClassifier = int\nfor size in [RandomForestClassifier()]:\n{INNER}",
         "for size in [1, 2]:\n    ys = []\n    for trial in range(3): ys.append(solve(np.random.rand()))",
         f"for size in [1, 2]:\n    time.sleep(0)\n    print(np.mean(size))\n{INNER}",
         "for size in [1, 2]:\n    xs = [k * 2 for k in range(size)]\n    out.append([solve(trial) for trial in xs])",

@@ -174,9 +174,28 @@ def score(row, shift=0): return work(row.a + row.day.day + shift)
     ],
 )
 def test_apply_becomes_a_comprehension(call: str) -> None:
-    comprehension = code_in(refusal_of(f"out = {call}", TABLE))[-1]
+    comprehension = code_in(refusal_of(f"out = {call}", TABLE))[1]
     plain = f"out = list({call.replace('progress_', '')}.items())"
     assert_from_workers(f"out = list({comprehension}.items())", setup=TABLE, plain=plain)
+
+
+def test_the_advice_for_groups_also_fits_a_function_that_returns_a_table() -> None:
+    call = "sites[['a']].apply(lambda rows: rows * work(2))"
+    comprehension = code_in(refusal_of(f"out = {call}", TABLE))[-1]
+    assert_from_workers(f"out = {comprehension}.a.to_dict()", setup=TABLE, plain=f"out = {call}.a.to_dict()")
+
+
+@pytest.mark.parametrize(
+    ("cell", "name"),
+    [
+        ("GridSearchCV(model, grid).fit(X, y)", "GridSearchCV"),
+        ("scores = cross_val_score(model, X, y)", "cross_val_score"),
+        ("search.fit(X, y)", "RandomizedSearchCV"),
+    ],
+)
+def test_a_search_of_sklearn_gets_the_line_with_n_jobs(cell: str, name: str) -> None:
+    setup = "class RandomizedSearchCV: pass\nsearch = RandomizedSearchCV()"
+    assert f"Give {name} the argument n_jobs=-1" in refusal_of(cell, setup)
 
 
 def test_the_loop_of_a_function_without_source_moves_into_the_cell() -> None:
