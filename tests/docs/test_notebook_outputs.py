@@ -22,6 +22,13 @@ def test_a_notebook_has_its_outputs(path: Path) -> None:
     assert len(text) < 300_000, remedy
 
 
+def test_the_quickstart_shows_a_curve_and_a_peek() -> None:
+    cells = json.loads((ROOT / "notebooks" / "quickstart.ipynb").read_text(encoding="utf-8"))["cells"]
+    training, peek, _cancel = (json.dumps(cell["outputs"]) for cell in cells if "tags" in cell["metadata"])
+    assert "<svg" in training and "losses" in training
+    assert ": loss 0." in peek
+
+
 def test_the_pipeline_ends_with_the_status_of_all_its_tasks() -> None:
     text = (ROOT / "notebooks" / "image_pipeline.ipynb").read_text(encoding="utf-8")
     assert "68 tasks submitted" in text and "68 finished in the last minute" in text

@@ -1,4 +1,4 @@
-"""The first two notebooks run on Ray and Dask. Only their first cell is changed."""
+"""The first two notebooks run on Ray and Dask. Only their first cell is changed, and `peek` is left out."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ EXPECTED = {
 @pytest.mark.parametrize("name", EXPECTED)
 def test_the_first_notebooks(address: str, name: str) -> None:
     notebook = nbformat.read(ROOT / "notebooks" / f"{name}.ipynb", as_version=4)
+    notebook.cells = [cell for cell in notebook.cells if "own-cluster" not in cell.metadata.get("tags", ())]
     first = next(cell for cell in notebook.cells if cell.cell_type == "code")
     assert "%rustray init" in first.source
     first.source = first.source.replace("%rustray init", f"%rustray init {address}")
