@@ -25,12 +25,12 @@ from rustray._dashboard.panel_tables import (
     number,
     plot_rows,
     ranked_bars,
-    short_node,
     shown_of,
     stacked_bar,
     values,
 )
 from rustray._dashboard.readers import Answers
+from rustray._maps.preview.cells import shortened
 
 HEAD_COLOURS = {"leader": GREEN, "follower": SKY, "unreachable": FAILED}
 """The colour of each state in the answer to "heads"."""
@@ -73,7 +73,7 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
 
 
 def _connection(row: LinkRow) -> str:
-    return f"{short_node(row['from'], 18)} → {short_node(row['to'], 18)}"
+    return f"{shortened(row['from'], 18)} → {shortened(row['to'], 18)}"
 
 
 def _link_bar(row: LinkRow, longest_s: float) -> Bar:
@@ -209,7 +209,7 @@ def _with_copies(copies: Sequence[tuple[str, ObjectRow]]) -> _Copies:
         "references": max(item["references"] for item in items),
         "holders": [*dict.fromkeys(holder for item in items for holder in item["holders"])],
         "nodes": ", ".join(nodes),
-        "where": short_node(nodes[0], 14) if len(nodes) == 1 else f"{len(nodes)} nodes",
+        "where": shortened(nodes[0], 14) if len(nodes) == 1 else f"{len(nodes)} nodes",
     }
 
 

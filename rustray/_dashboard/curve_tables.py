@@ -10,7 +10,7 @@ from rustray._base.model.previews import Preview
 from rustray._base.model.runs import Run
 from rustray._base.text import clock, colours
 from rustray._dashboard.overview_tables import RUN_TARGET
-from rustray._dashboard.panel_tables import PanelTable, columns, count_value, note, values
+from rustray._dashboard.panel_tables import columns, count_value, note, values
 from rustray._dashboard.readers import AnswerReader
 from rustray._maps.preview.axes import LOG_RATIO
 
@@ -51,7 +51,7 @@ class CellCurves(AnswerReader[Cells]):
                 numbers[name] += [y for y in ys if y is not None]
         scales = ((name, _scale(ys)) for name, ys in numbers.items())
         common = "cell", "color", "target"
-        self._table: PanelTable = {
+        self._answer = {
             "values": values(count_value("cells", "Cells", len(cells))),
             "legend": columns((*common, "state"), legend),
             "plots": columns(("name", "scale"), scales),
@@ -59,6 +59,3 @@ class CellCurves(AnswerReader[Cells]):
             "gaps": columns((*common, "name", "x"), gaps),
             "note": note("" if lines else EMPTY),
         }
-
-    def current(self, now: float) -> PanelTable:
-        return self._table

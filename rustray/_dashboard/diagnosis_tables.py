@@ -30,10 +30,10 @@ from rustray._dashboard.panel_tables import (
     plot_rows,
     ranked_bars,
     short_function,
-    short_node,
     values,
 )
 from rustray._dashboard.readers import Answers
+from rustray._maps.preview.cells import shortened
 
 ROWS = 12
 TITLE_PX = 22
@@ -131,7 +131,7 @@ def _memory_text(worker: WorkerLoad) -> str:
 
 def _worker_row(worker: WorkerLoad, names: Names, has_nodes: bool) -> tuple[float, str, str, str, str]:
     name, target = _activity(worker, names)
-    place = f"{short_node(names.node(worker['node']), 14)} · " if has_nodes else ""
+    place = f"{shortened(names.node(worker['node']), 14)} · " if has_nodes else ""
     details = f"{_memory_text(worker)} · {_cpu_text(worker)} CPU · {place}pid {worker['pid']}"
     if worker["suspended"]:
         colour = SUSPENDED

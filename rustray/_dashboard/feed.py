@@ -48,7 +48,6 @@ from rustray._dashboard.panel_tables import SPAN_S, PanelTable
 from rustray._dashboard.readers import (
     AnswerReader,
     Answers,
-    Latest,
     NodeHistory,
     Progress,
     SmoothedHistory,
@@ -87,7 +86,7 @@ INTERVALS_S = {"history": 5.0, "node_metrics": 2.0, "objects": 2.0, "actors": 2.
 
 
 def new_readers() -> dict[str, AnswerReader[Never]]:
-    """Return the readers of the queries whose answers accumulate. `Latest` reads all other answers."""
+    """Return the readers of the queries whose answers accumulate. Of other queries, only the latest answer counts."""
     return {
         "metrics": SmoothedHistory(SPAN_S),
         "node_metrics": NodeHistory(SPAN_S),
@@ -137,7 +136,7 @@ class Feed:
         answers["own_node"] = self._own_node
 
     def _current(self, query: Querier, name: str) -> object:
-        reader = cast(AnswerReader[object], self._readers.setdefault(name, Latest()))
+        reader = cast(AnswerReader[object], self._readers.setdefault(name, AnswerReader()))
         now = self._clock()
         # The time since the last query is negative if the clock was set back.
         if not 0 <= now - self._queried.get(name, 0.0) < INTERVALS_S.get(name, 0.0):

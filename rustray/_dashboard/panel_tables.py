@@ -26,6 +26,7 @@ from typing import NamedTuple
 from rustray._base.model.rows import Sample, numbers
 from rustray._base.text import byte_size
 from rustray._base.text.colours import TRACK
+from rustray._maps.preview.cells import shortened
 
 Columns = Mapping[str, Sequence[object]]
 Properties = dict[str, dict[str, object]]
@@ -166,12 +167,7 @@ def short_function(name: str) -> str:
     """Shorten a function's name: remove leading packages first, then leading characters."""
     while len(name) > NAME_LENGTH and name.count(".") > 1:
         name = name.partition(".")[2]
-    return name if len(name) <= NAME_LENGTH else f"…{name[1 - NAME_LENGTH :]}"
-
-
-def short_node(name: str, length: int) -> str:
-    """Shorten a node's name: remove leading characters, because the names of hosts differ at their ends."""
-    return name if len(name) <= length else f"…{name[1 - length :]}"
+    return shortened(name, NAME_LENGTH)
 
 
 def shown_of(shown: int, total: int) -> str:

@@ -91,13 +91,6 @@ def show_axes(plot: figure) -> None:
     plot.ygrid.grid_line_alpha = 0.25
 
 
-def set_time_axis(plot: figure, span: float) -> None:
-    """Label the x axis with the time before now. `span` is its length in seconds."""
-    half = f"{span / 120:g} min" if span > 60 else f"{span / 2:g} s"
-    plot.xaxis.ticker = FixedTicker(ticks=[-span, -span / 2, 0])
-    plot.xaxis.major_label_overrides = {-span: f"−{span / 60:g} min", -span / 2: f"−{half}", 0: "now"}
-
-
 def over_time(title: str, name: str, unit: str = "0[.]0a", height: int = 130) -> figure:
     """Return an empty plot of the last SPAN_S seconds. `panel_tables.axis` sets the value axis of the plot `name`.
 
@@ -112,7 +105,8 @@ def over_time(title: str, name: str, unit: str = "0[.]0a", height: int = 130) ->
         min_border_right=16,
     )
     show_axes(plot)
-    set_time_axis(plot, SPAN_S)
+    labels: dict[Any, Any] = {-SPAN_S: "−2 min", -SPAN_S / 2: "−1 min", 0: "now"}
+    plot.xaxis.update(ticker=FixedTicker(ticks=list(labels)), major_label_overrides=labels)
     ticker = FixedTicker(ticks=[0, 1, 2], name=f"{name}_ticks")
     plot.yaxis.ticker = ticker
     plot.ygrid.ticker = ticker
@@ -210,12 +204,11 @@ def add_text(plot: figure, source: Source, column: str, x: float, y: Field, alig
     text.glyph.tags = [TEXT_TAG]
 
 
-def side_by_side(plots: Sequence[LayoutDOM], least_px: int, most: int) -> LayoutDOM:
-    """Return a layout that places up to `most` plots side by side, each at least `least_px` wide."""
-    share = 100 // most - 3
+def side_by_side(plots: Sequence[LayoutDOM], least_px: int) -> LayoutDOM:
+    """Return a layout that places up to two plots side by side, each at least `least_px` wide."""
     style = (
         ":host { display: grid !important; gap: 8px 12px; grid-template-columns: "
-        f"repeat(auto-fit, minmax(min(100%, max({least_px}px, {share}%)), 1fr)) !important; }}"
+        f"repeat(auto-fit, minmax(min(100%, max({least_px}px, 47%)), 1fr)) !important; }}"
     )
     return row(list(plots), sizing_mode="stretch_width", stylesheets=[InlineStyleSheet(css=style)])
 
@@ -226,7 +219,7 @@ def cluster_plot(sources: Sources) -> LayoutDOM:
         bar_rows("Heads: share of all changes", "heads", sources, "head", [("", "@state")]),
         bar_rows("Slowest connections: round trip", "slowest", sources, "slowest", tooltip),
     )
-    return side_by_side(plots, least_px=260, most=2)
+    return side_by_side(plots, least_px=260)
 
 
 def progress_plot(sources: Sources) -> LayoutDOM:
@@ -242,7 +235,7 @@ def queues_plot(sources: Sources) -> LayoutDOM:
     tooltip = [(f"level {level}", f"@{name}") for level, name in enumerate(LEVEL_NAMES)]
     add_tooltip(depth, line, [*tooltip, ("suspended", "@suspended")], mode="vline")
     now = bar_rows("Slots now", "levels_now", sources, "", [("", "@count @state"), ("", "@tasks")])
-    return side_by_side([depth, now], least_px=300, most=2)
+    return side_by_side([depth, now], least_px=300)
 
 
 def resource_chart(chart: Chart, sources: Sources) -> LayoutDOM:
@@ -286,7 +279,7 @@ def store_plot(sources: Sources) -> LayoutDOM:
     tooltip = [("", "in @place"), ("nodes", "@nodes"), ("id", "@id")]
     tooltip += [("created by", "@origin"), ("held by", "@holders")]
     objects = bar_rows("Largest objects", "object_bars", sources, "object", tooltip)
-    return side_by_side([used, moved, nodes, objects], least_px=240, most=2)
+    return side_by_side([used, moved, nodes, objects], least_px=240)
 
 
 def tasks_plot(sources: Sources) -> LayoutDOM:
@@ -336,7 +329,7 @@ def tasks_plot(sources: Sources) -> LayoutDOM:
 def workers_plot(sources: Sources) -> LayoutDOM:
     workers = bar_rows("Own memory of each worker. Click a task for its details.", "bars", sources, "")
     return side_by_side(
-        [workers, bar_rows("Peak by function, with shared memory", "peaks", sources, "peak")], 340, 2
+        [workers, bar_rows("Peak by function, with shared memory", "peaks", sources, "peak")], least_px=340
     )
 
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import accumulate
-from operator import itemgetter
-from typing import cast
+from typing import Any
 
 from prometheus_client import CollectorRegistry, Metric, generate_latest
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from rustray._base.model.rows import HistogramRow, LinkRow
+from rustray._base.model.rows import LinkRow
 from rustray._base.wire.messages import queries
 
-Row = Mapping[str, object]
-"""The metrics read the rows of all queries, by the keys in `_ROWS`."""
+Row = Mapping[str, Any]
+"""The metrics read the rows of all queries, by the keys in `METRICS`."""
+ExportedMetric = tuple[str, str | Callable[[Row], float | None], str]
+"""(name, key in a row or function of the row, help)"""
 
 RECENT_S = 15.0
 """A node whose latest sample is older than this is left out. An idle node sends a sample every 4 to 5 seconds."""
@@ -53,7 +53,11 @@ class _Answers(Collector):
         self._rows = rows
 
     def collect(self) -> list[Metric]:
-        return [_family(metric, self._rows[metric.source]) for metric in METRICS]
+        return [
+            _family(metric, self._rows[source], _LABELS.get(source, {}))
+            for source, metrics in METRICS.items()
+            for metric in metrics
+        ]
 
 
 def _links(rows: list[LinkRow]) -> list[LinkRow]:
@@ -77,43 +81,30 @@ def _links(rows: list[LinkRow]) -> list[LinkRow]:
     ]
 
 
-def _family(metric: ExportedMetric, rows: Iterable[Row]) -> Metric:
-    family = Metric(metric.name.removesuffix("_total"), metric.help, metric.kind)
+def _family(metric: ExportedMetric, rows: Iterable[Row], label_keys: Mapping[str, str]) -> Metric:
+    short_name, key, text = metric
+    name = f"rustray_{short_name}"
+    family = Metric(name.removesuffix("_total"), text, _kind(name, key))
     for row in rows:
         # Names may have lone surrogates, which cannot be encoded.
         labels = {
-            label: str(row[key]).encode(errors="replace").decode() for label, key in metric.labels.items()
+            label: str(row[field]).encode(errors="replace").decode() for label, field in label_keys.items()
         }
-        value = metric.value(row)
+        value = row[key] if isinstance(key, str) else key(row)
         if isinstance(value, dict):
             counts = list(accumulate(value["counts"]))
             buckets = list(zip(value["bounds"], counts[:-1], strict=True))[::EVERY_BOUND]
             for bound, count in (*buckets, (math.inf, counts[-1])):
-                family.add_sample(f"{metric.name}_bucket", labels | {"le": floatToGoString(bound)}, count)
-            family.add_sample(f"{metric.name}_sum", labels, value["sum"])
-            family.add_sample(f"{metric.name}_count", labels, counts[-1])
+                family.add_sample(f"{name}_bucket", labels | {"le": floatToGoString(bound)}, count)
+            family.add_sample(f"{name}_sum", labels, value["sum"])
+            family.add_sample(f"{name}_count", labels, counts[-1])
         elif value is not None:
-            family.add_sample(metric.name, labels, value)
+            family.add_sample(name, labels, value)
     return family
 
 
-@dataclass(frozen=True)
-class ExportedMetric:
-    """One metric. `source` is the query whose rows contain it, or "gpus" for the GPUs in "node_metrics".
-
-    `value` returns the value from a row, or None. `labels` maps the names of labels to keys of the row.
-    """
-
-    name: str
-    kind: str
-    help: str
-    source: str
-    value: Callable[[Row], float | HistogramRow | None]
-    labels: Mapping[str, str]
-
-
 def _percent(key: str) -> Callable[[Row], float | None]:
-    return lambda row: None if row[key] is None else cast(float, row[key]) / 100
+    return lambda row: None if row[key] is None else row[key] / 100
 
 
 def _is(state: str) -> Callable[[Row], float]:
@@ -121,8 +112,8 @@ def _is(state: str) -> Callable[[Row], float]:
 
 
 def _success(row: Row) -> float | None:
-    finished = cast(float, row["tasks_per_s"])
-    failed = cast(float, row["failed_per_s"])
+    finished: float = row["tasks_per_s"]
+    failed: float = row["failed_per_s"]
     return finished / (finished + failed) if finished + failed else None
 
 
@@ -135,7 +126,7 @@ _LABELS: dict[str, dict[str, str]] = {
     "heads": {"head": "address"},
     "network": {"source": "from", "target": "to"},
 }
-_ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...]] = {
+METRICS: dict[str, tuple[ExportedMetric, ...]] = {
     "metrics": (
         ("cluster_cpu_ratio", _percent("cpu"), "CPU use of all nodes and their workers."),
         ("cluster_tasks_per_second", "tasks_per_s", "Finished tasks per second."),
@@ -225,24 +216,10 @@ _ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...
         ("network_bytes_per_second", "bytes_per_s", "Bytes sent between nodes."),
     ),
 }
-"""(name, key in a row or function of the row, help) by source."""
+"""By the query whose rows contain them. "gpus" stands for the GPUs in "node_metrics"."""
 
 
 def _kind(name: str, value: object) -> str:
     if name.endswith("_total"):
         return "counter"
     return "histogram" if str(value).endswith("_histogram") else "gauge"
-
-
-METRICS = tuple(
-    ExportedMetric(
-        f"rustray_{name}",
-        _kind(name, value),
-        text,
-        source,
-        itemgetter(value) if isinstance(value, str) else value,
-        _LABELS.get(source, {}),
-    )
-    for source, rows in _ROWS.items()
-    for name, value, text in rows
-)

@@ -65,24 +65,15 @@ class Answers(TypedDict, total=False):
 
 
 class AnswerReader(Generic[A_contra]):
-    """Combines the successive answers to one query into the data that a panel shows."""
+    """Turns the successive answers to one query into the data of a panel. By default, that is the latest answer."""
+
+    _answer: object = None
 
     def arguments(self, now: float) -> tuple[object, ...]:
         """Return the arguments of the next query. `now` is in seconds since the epoch, here and below."""
         return ()
 
     def add(self, answer: A_contra, now: float) -> None:
-        raise NotImplementedError
-
-    def current(self, now: float) -> object:
-        raise NotImplementedError
-
-
-class Latest(AnswerReader[object]):
-    def __init__(self) -> None:
-        self._answer: object = None
-
-    def add(self, answer: object, now: float) -> None:
         self._answer = answer
 
     def current(self, now: float) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from dataclasses import dataclass
 from html import escape
 
 from rustray._base.model.runs import ID_DIGITS, Failure, Run, RunDetails
@@ -94,13 +95,13 @@ def dot(run: Run) -> str:
     return f'<span style="color:{colours.OF_RUNS[run.state]}">&#9679;</span>'
 
 
+@dataclass(eq=False)
 class RunView:
     """One run with its errors, its output, and its `next_step`."""
 
-    def __init__(self, run: Run, details: RunDetails, next_step: str = "") -> None:
-        self.run = run
-        self.details = details
-        self.next_step = next_step
+    run: Run
+    details: RunDetails
+    next_step: str = ""
 
     @classmethod
     def of_saved(cls, stored: StoredRun, is_replaced: bool = False) -> RunView:

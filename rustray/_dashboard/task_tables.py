@@ -30,12 +30,12 @@ from rustray._dashboard.panel_tables import (
     number,
     plot_rows,
     short_function,
-    short_node,
     shown_of,
     stacked_bar,
     values,
 )
 from rustray._dashboard.readers import Answers, ProgressRow, TaskBar, TaskTimeline
+from rustray._maps.preview.cells import shortened
 
 LANES = 32
 """Maximum number of workers shown. The busiest are selected."""
@@ -130,7 +130,7 @@ def _lane_names(workers: list[_Lane], names: Names) -> dict[_Lane, str]:
         elif has_one_node:
             lanes[worker] = f"pid {pid}"
         else:
-            lanes[worker] = f"{short_node(names.node(node), 14)} · {pid}"
+            lanes[worker] = f"{shortened(names.node(node), 14)} · {pid}"
     uses = Counter(lanes.values())
     seen = Counter[str]()
     for worker, name in sorted(lanes.items()):

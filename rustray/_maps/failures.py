@@ -15,6 +15,7 @@ from rustray._base.errors.error_packing import error_text, read_summary
 from rustray._base.errors.short_values import date_text, rounded, without_url_secrets
 from rustray._base.text.code import ErrorKind, kind_of, short_traceback
 from rustray._client.losses import error_line
+from rustray._maps.preview.cells import shortened
 from rustray._maps.records import Point
 
 MAX_GROUPS = 5
@@ -51,8 +52,7 @@ _short.maxother = _short.maxstring = MAX_LABEL
 def label(value: object) -> str:
     """Return an input or a value in one short line. A long string keeps its end, which identifies a path."""
     if isinstance(value, str | os.PathLike):
-        text = " ".join(without_url_secrets(str(value)).splitlines())
-        return text if len(text) <= MAX_LABEL else "…" + text[1 - MAX_LABEL :]
+        return shortened(" ".join(without_url_secrets(str(value)).splitlines()), MAX_LABEL)
     if isinstance(value, datetime.date):
         return date_text(value.isoformat())
     if type(value) is Point:

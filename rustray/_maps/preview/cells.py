@@ -66,7 +66,7 @@ def cell_of(value: Any) -> Cell:
 
 
 def shortened(text: str, limit: int = MAX_CHARS) -> str:
-    """A long text keeps its end, which identifies a path."""
+    """A long text keeps its end, which identifies a path or a host."""
     return str(text) if len(text) <= limit else "…" + text[1 - limit :]
 
 

@@ -17,8 +17,9 @@ from rustray._dashboard.cluster_tables import (
 )
 from rustray._dashboard.diagnosis_tables import details_html
 from rustray._dashboard.feed import PANELS, Feed, empty_table
-from rustray._dashboard.panel_tables import BYTES, COUNTS, axis, number, short_function, short_node
+from rustray._dashboard.panel_tables import BYTES, COUNTS, axis, number, short_function
 from rustray._dashboard.task_tables import FUNCTIONS_SHOWN, RUNNING_ALPHA
+from rustray._maps.preview.cells import shortened
 from rustray.errors import OptionError
 from tests.support.dashboard_rows import (
     ANSWERS,
@@ -324,7 +325,7 @@ def test_numbers_and_names_are_shortened() -> None:
     assert [*map(number, numbers)] == ["0", "3", "3", "3.1", "10", "950", "12.3k", "1.2M"]
     assert short_function("package.subpackage.module.Actor.method") == "module.Actor.method"
     assert short_function("a" * 30 + "z") == "…" + "a" * 26 + "z"
-    assert short_node("some-long-name-17", 10) == "…g-name-17"
+    assert shortened("some-long-name-17", 10) == "…g-name-17"
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 from pathlib import Path
@@ -109,10 +110,7 @@ def test_prometheus_client_can_parse_the_text() -> None:
         parser.text_string_to_metric_families(prometheus.render(lambda query: values[name_of(query)]))
     )
     by_name = {family.name: family for family in families}
-    assert len(by_name) == len(METRICS)
-    assert {metric.name.removesuffix("_total"): metric.kind for metric in METRICS} == {
-        family.name: family.type for family in families
-    }
+    assert len(by_name) == sum(map(len, METRICS.values()))
     assert all(family.documentation for family in families)
     assert by_name["rustray_task_run_seconds"].type == "histogram"
     assert by_name["rustray_task_finished"].type == "counter"
@@ -120,16 +118,18 @@ def test_prometheus_client_can_parse_the_text() -> None:
 
 def test_metrics_follow_the_rules_of_promtool() -> None:
     """The checks of `promtool check metrics`: suffixes, units and help texts."""
-    for metric in METRICS:
-        assert re.fullmatch("rustray_[a-z]+(_[a-z]+)*", metric.name)
-        assert metric.name.endswith("_total") == (metric.kind == "counter")
-        assert not metric.name.endswith(("_count", "_sum", "_bucket", "_info"))
-        assert metric.kind not in metric.name.split("_")
+    for name, key, text in itertools.chain(*METRICS.values()):
+        kind = prometheus._kind(name, key)
+        assert re.fullmatch("[a-z]+(_[a-z]+)*", name)
+        assert name.endswith("_total") == (kind == "counter")
+        assert not name.endswith(("_count", "_sum", "_bucket", "_info"))
+        assert kind not in name.split("_")
         units = {"milliseconds", "ms", "percent", "kilobytes", "megabytes", "mb", "kb", "minutes", "hours"}
-        assert not units & set(metric.name.split("_"))
-        assert metric.help.endswith(".") and not metric.help[0].islower()
-        assert "le" not in metric.labels and "quantile" not in metric.labels
-        assert len(metric.labels) <= 2
+        assert not units & set(name.split("_"))
+        assert text.endswith(".") and not text[0].islower()
+    for labels in prometheus._LABELS.values():
+        assert "le" not in labels and "quantile" not in labels
+        assert len(labels) <= 2
 
 
 @pytest.mark.slow
@@ -153,11 +153,11 @@ def test_size_is_bounded_with_many_functions_and_nodes() -> None:
 
 
 def exported() -> set[str]:
-    return {metric.name for metric in METRICS}
+    return {f"rustray_{name}" for name, _key, _text in itertools.chain(*METRICS.values())}
 
 
 def test_names_are_unique() -> None:
-    assert len(exported()) == len(METRICS)
+    assert len(exported()) == sum(map(len, METRICS.values()))
 
 
 def test_grafana_dashboard_uses_only_existing_metrics() -> None:
@@ -175,5 +175,5 @@ def test_grafana_dashboard_uses_only_existing_metrics() -> None:
 def test_documentation_has_every_metric() -> None:
     text = (DOCS / "metrics.md").read_text()
     assert set(re.findall(f"`({EVERY})`", text)) == exported()
-    for metric in METRICS:
-        assert f"`{metric.name}` | {metric.kind} |" in text
+    for name, key, _text in itertools.chain(*METRICS.values()):
+        assert f"`rustray_{name}` | {prometheus._kind(name, key)} |" in text
