@@ -9,7 +9,7 @@ import math
 from functools import partial
 
 from rustray._api import core
-from rustray._cells.cell_client import CellClient, cell_client
+from rustray._cells.cell_client import CellClient, cell_client, result_of
 from rustray._client.cancellation import Stopped
 from rustray._client.objects import ObjectRef
 from rustray._client.session import Session
@@ -38,6 +38,7 @@ class ServerOwner:
     ) -> None:
         self._state = state
         self._client = client
+        self._server = client.server
         self._id = id
         self._request = request
         self.is_attached = False
@@ -50,42 +51,41 @@ class ServerOwner:
 
     def add(self, chunk: Chunk) -> None:
         if self._request is None:
-            self._client.add_inputs(self._id, chunk)
+            # The call waits for its answer, because a later call could overtake a large one.
+            result_of(self._server.add_inputs.remote(self._id, chunk))
             return
-        self._client.start_map(self._request, chunk)
+        result_of(self._server.start_map.remote(self._request, chunk))
         self._request = None  # this also frees the pickled variables
         self.show_output()
 
     def report(self, received: int, timeout: float) -> Report:
         if self._request is not None:
             return Report()
-        if self._leaves_values:
-            report = self._client.report_with_refs(self._id, received, timeout, self._state.result_bytes)
-        else:
-            report = self._client.report(self._id, received, timeout)
+        received_bytes = self._state.result_bytes if self._leaves_values else None
+        report: Report = result_of(self._server.report.remote(self._id, received, timeout, received_bytes))
         if report.status is not Status.RUNNING:
             core.wait(self._output, timeout=OUTPUT_S)
             CellOutput.show_due(math.inf)  # report suppressed output above the value
         return report
 
     def drop_written(self, count: int, *, is_writing: bool) -> None:
-        if self._is_connected:
-            self._client.drop_written(self._id, count, is_writing=is_writing)
+        if self._client.is_connected:
+            self._server.drop_written.remote(self._id, count, is_writing)
 
     def stop(self) -> Stopped:
         return self._client.stop(self._id)
 
     def conclude(self, conclusion: Conclusion) -> None:
-        self._client.conclude(self._id, conclusion)
+        self._server.conclude.remote(self._id, conclusion)
 
     def describe(self, description: NewHashes) -> bool:
         if self._request is not None:
             return False
-        return self._client.describe(self._id, description)
+        return bool(result_of(self._server.describe.remote(self._id, description)))
 
     def settle(self, is_success: bool) -> Saved:
         """Let the server save or remove the values of the run, now that this kernel has received its end."""
-        if self._request is not None or not self._is_connected:
+        if self._request is not None or not self._client.is_connected:
             return Saved()
         state = self._state
         is_quick = is_success and not state.report.uses_disk
@@ -93,8 +93,9 @@ class ServerOwner:
         if is_quick and not (state.keeps_stored or self.is_attached):
             return Saved()
         # Values that have stayed on the server must outlive the cluster: on the server's disk, or else here.
-        saved, is_saved = self._client.settle(self._id, is_success=is_success, saves=state.is_on_server)
-        state.loop.report_writes = partial(self._client.report_writes, self._id)
+        saved: Saved
+        saved, is_saved = result_of(self._server.settle.remote(self._id, is_success, state.is_on_server))
+        state.loop.report_writes = partial(_report_writes, self._client, self._id)
         if is_saved:
             state.mark_saved_on_server(self._id)
         elif state.is_on_server:
@@ -103,18 +104,19 @@ class ServerOwner:
 
     def hold(self) -> None:
         """Let the server save a quick, successful loop after all, because a later line of its cell has failed."""
-        if self._is_connected:
-            self._client.describe(self._id, NewHashes(holds=True))
-            self._client.settle(self._id, is_success=True, saves=False)
+        if self._client.is_connected:
+            result_of(self._server.describe.remote(self._id, NewHashes(holds=True)))
+            result_of(self._server.settle.remote(self._id, is_success=True, saves=False))
 
     def drop_results(self) -> None:
         """Let the server free the results, because this kernel has them."""
-        if self._is_connected:
-            self._client.delivered(self._id)
+        if self._client.is_connected:
+            self._server.delivered.remote(self._id)
 
-    @property
-    def _is_connected(self) -> bool:
-        return self._client.is_open(self._client.session) and self._client.session.ended is None
+
+def _report_writes(client: CellClient, id: str, conclusion: Conclusion | None, *, are_written: bool) -> None:
+    if client.is_connected:  # the user may have left the cluster
+        client.server.report_writes.remote(id, conclusion, are_written)
 
 
 def saved_runs_of(session: Session) -> StoreAccess:

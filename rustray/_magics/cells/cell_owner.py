@@ -13,7 +13,8 @@ from rustray._base.errors import GetTimeoutError, RustRayError, TaskCancelledErr
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.wire.messages.tasks import CodeEnded, Notice, Printed
 from rustray._cells import map_owner
-from rustray._cells.cell_client import cell_client
+from rustray._cells.cell_client import ANSWER_S, cell_client, result_of
+from rustray._cells.cell_records import CellEnd
 from rustray._cells.kernel import arrival
 from rustray._cells.kernel.slow_steps import SlowStep, preformatted
 from rustray._cells.workspaces.job import stop_patiently
@@ -107,14 +108,14 @@ class CellOwner(map_owner.ServerOwner):
             if timeout:
                 return self._poll(max(0.0, timeout - QUERY_S))
             return self._progress
-        end = self._client.end_of(self._output[0])
+        end: CellEnd = result_of(self._output[0])
         CellOutput.show_due(math.inf)  # report suppressed output above the value
         self._results = end.results
         return dataclasses.replace(end.report, pieces=end.report.pieces[received:])
 
     def _poll(self, timeout: float) -> Report:
         """Wait for news of the running cell, and return its last known state. A server that is starting has none."""
-        query = self._query = self._query or self._client.poll(self._id, timeout)
+        query = self._query = self._query or self._server.report.remote(self._id, 0, timeout)
         if query in core.wait([query, *self._output], timeout=timeout + QUERY_S)[0]:
             self._query = None
             # The query fails if it has overtaken a large cell.
@@ -126,8 +127,9 @@ class CellOwner(map_owner.ServerOwner):
     def stop(self) -> Stopped:
         if self._ranks is not None and self._block:
             stopped = stop_patiently(
-                stop=lambda: self._client.stop_once(self._id),
-                wait=lambda: self._client.end_of(self._output[0]).report,
+                # Unlike `CellClient.stop`, this lets a second press of the stop button through.
+                stop=lambda: core.get(self._server.stop.remote(self._id), timeout=ANSWER_S),
+                wait=lambda: result_of(self._output[0]).report,
             )
         elif self._block and self._output:
             stopped = stop_patiently(stop=super().stop, wait=self._wait_after_stop)
@@ -143,7 +145,8 @@ class CellOwner(map_owner.ServerOwner):
                 f"{CELL_INTERRUPT_S:g} s after the interrupt. To give up the variables, stop it again.",
                 file=sys.stderr,
             )
-        return self._client.end_of(self._output[0]).report
+        end: CellEnd = result_of(self._output[0])
+        return end.report
 
     def explain_interrupt(self, interrupt: BaseException) -> None:
         """Add the place at which the cell was interrupted to the kernel's own exception."""

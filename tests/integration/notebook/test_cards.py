@@ -21,11 +21,11 @@ def saved_card(notebook: nbformat.NotebookNode, index: int) -> str:
 
 COUNT_MESSAGES = """
 from unittest import mock
-from rustray._cells.cell_client import CellClient
+from rustray._cells.map_owner import ServerOwner
 from rustray._maps.driver import card
 # The run counts as old at once, and the clock of its card is never due.
 limits = mock.patch.multiple(card, YOUNG_S=0.0, CLOCK_S=3600.0)
-counter = mock.patch.object(CellClient, "report", autospec=True, side_effect=CellClient.report)
+counter = mock.patch.object(ServerOwner, "report", autospec=True, side_effect=ServerOwner.report)
 limits.start()
 reports = counter.start()
 """
