@@ -7,7 +7,7 @@ leading arguments that may be refs. docs/typing.md lists the limits.
 
 # mypy: disable-error-code="overload-overlap, override"
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from typing import (
     Any,
     Concatenate,
@@ -30,6 +30,7 @@ from rustray._base.model.options import NumReturns
 from rustray._base.model.strategies import Strategy
 from rustray._client.objects import ObjectRef
 from rustray._client.streams import ObjectRefGenerator
+from rustray._fingerprints.files.dependencies import DependsOn
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -87,6 +88,23 @@ class MapKeywords(_PlacementKeywords, _UntimedKeywords, total=False):
     max_calls: int | None
     preemptible: bool | None
     replicas: int | None
+
+class AllMapKeywords(MapKeywords, total=False):
+    """The keywords of `rustray.map`, for its overloads."""
+
+    timeout: float | None
+    cache: bool
+    max_concurrency: int | None
+    max_rate: float | None
+    retry_delay: float
+    batch_size: int | None
+    resume: bool | Literal["force"]
+    depends_on: DependsOn | None
+    ignore: Collection[str] | None
+    errors: Literal["raise", "keep"]
+    block: bool
+    seed: int | None
+    progress: bool
 
 class TaskKeywords(MapKeywords, _CallKeywords, total=False):
     """The fields of `TaskOptions` as users write them, without `num_returns` and `cache`."""

@@ -48,7 +48,7 @@ from rustray._maps.driver.card import MapCard
 from rustray._maps.driver.new_run import new_run
 from rustray._maps.driver.options import MapOptions
 from rustray._maps.driver.run import background_maps
-from rustray._maps.driver.spec import Work
+from rustray._maps.driver.spec import RunSpec, Work
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.records import Advice, Layout, Status
 from rustray._maps.results import MapResults
@@ -293,14 +293,16 @@ def _new_run(
     )
     return new_run(
         session,
-        work,
-        inputs,
-        layout,
-        options=task_options,
-        map_options=map_options,
-        is_async=is_async,
-        repeat=execution.repeat,
-        repeated=repeated,
+        RunSpec(
+            work,
+            inputs,
+            layout,
+            task_options,
+            map_options,
+            is_async=is_async,
+            repeat=execution.repeat,
+            repeated=repeated,
+        ),
         run_class=functools.partial(LoopRun, inner_name=execution.inner_name, held=held),
         starting=functools.partial(_starting, shell, session, is_blocking=map_options.block, cards=cards),
     )

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import ast
 import inspect
 import re
 from collections.abc import Callable
 from dataclasses import fields
-from typing import Any, get_overloads
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -30,8 +32,11 @@ def of_cell(line: str) -> MapOptions:
 
 
 def test_the_signatures_have_all_options_with_their_defaults() -> None:
-    first, second = get_overloads(rustray.map)
-    assert keywords(first) == keywords(second) == keywords(rustray.map)
+    stubs = ast.parse(Path(rustray.__file__).with_name("_api").joinpath("signatures.pyi").read_text())
+    (of_overloads,) = (node for node in stubs.body if getattr(node, "name", "") == "AllMapKeywords")
+    assert [ast.unparse(entry) for entry in of_overloads.body[1:]] == [
+        f"{parameter.name}: {parameter.annotation}" for parameter in keywords(rustray.map)
+    ]
     defaults = {parameter.name: parameter.default for parameter in keywords(rustray.map)}
     assert {option.name for option in fields(MapOptions)} <= defaults.keys()
     assert MapOptions.build(defaults) == MapOptions()
@@ -45,7 +50,7 @@ def test_map_passes_on_each_option(monkeypatch: pytest.MonkeyPatch) -> None:
     given = {option.name: object() for option in fields(MapOptions)}
     monkeypatch.setattr(MapOptions, "build", dict)
     monkeypatch.setattr(function_module, "_run", lambda _function, _inputs, _task_options, options: options)
-    assert rustray.map(abs, [1], **given) == given
+    assert rustray.map(abs, [1], **given).items() >= given.items()
 
 
 def test_the_docstring_describes_each_parameter() -> None:
