@@ -169,7 +169,7 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   server, the notebook's node and the head. For Dask, it adds the kernel and the scheduler. Dask's workers are threads,
   up to 32 in a process. One system runs after the other.
 - Before the first fits and the grid search, the program has imported its libraries, and all workers have run an empty
-  task. RustRay then gets a few seconds for its [warm workers](../docs/scheduling.md#warm-workers), as while a user
+  task. RustRay then gets a few seconds for its [warm workers](../docs/clusters.md#warm-workers), as while a user
   writes the next cell. Without this pause, its workers import the libraries, too. With other systems, you can do
   these imports in advance by hand.
 - The data that does not fit into the store is read from the system's cache of files, not from the disk.

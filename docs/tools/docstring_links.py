@@ -1,4 +1,4 @@
-"""An extension of Griffe that links names such as `rustray.get`, and pages such as docs/cache.md, in docstrings."""
+"""An extension of Griffe that links names such as `rustray.get`, and pages such as docs/maps.md, in docstrings."""
 
 from __future__ import annotations
 

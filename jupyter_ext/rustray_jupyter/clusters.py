@@ -52,7 +52,7 @@ class NoSuchClusterError(RustRayError):
 
 
 class ClusterRow(TypedDict):
-    """A cluster as the REST API returns it. docs/server-extension.md describes the fields."""
+    """A cluster as the REST API returns it. docs/reference.md describes the fields."""
 
     name: str
     state: str

@@ -159,7 +159,7 @@ def init(  # noqa: C901 (one branch for each argument and each kind of address)
           RUSTRAY_TOKEN or RUSTRAY_TOKEN_FILE, and certificates from the folder RUSTRAY_TLS_DIR.
         - a session folder, or the socket of a node.
         - "ssh://[USER@]HOST[:PORT]": a server with an SSH login. This installs RustRay and this program's packages
-          there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/guide/ssh.md.
+          there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/servers.md.
         - a `distributed.Client`, or a Dask cluster object such as a `SLURMCluster`. It stays open after `shutdown`.
         - "tcp://HOST:PORT" or "tls://HOST:PORT": a Dask scheduler. "dask" starts a Dask cluster on this machine.
         - "ray://HOST:PORT": a Ray cluster. "ray" uses the connection of an earlier `ray.init`, or else RAY_ADDRESS,
@@ -194,7 +194,7 @@ def init(  # noqa: C901 (one branch for each argument and each kind of address)
         Maximum number of CPUs that this program uses.
     logging_level
         The level of RustRay's own log in this program, its workers and a new cluster. "DEBUG" prints each step of
-        each task. See docs/settings.md.
+        each task. See docs/reference.md.
     logging_config
         Sets up `logging` in this program and in its tasks: see `rustray.LoggingConfig`. Without it, tasks use the
         levels and the format that this program has set.

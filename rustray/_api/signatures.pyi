@@ -2,7 +2,7 @@
 
 A call accepts an ``ObjectRef[T]`` for a parameter of type T. Python's types cannot express this for a whole signature:
 a ParamSpec keeps names and defaults, but cannot change types. So `Submitter.remote` has one overload for each number of
-leading arguments that may be refs. docs/typing.md lists the limits.
+leading arguments that may be refs. docs/tasks-and-actors.md lists the limits.
 """
 
 # mypy: disable-error-code="overload-overlap, override"

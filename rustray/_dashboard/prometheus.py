@@ -29,7 +29,7 @@ EVERY_BOUND = 2
 
 
 def render(query: queries.Querier) -> str:
-    """Query the cluster and return its metrics. See `docs/metrics.md`. Errors of `query` propagate."""
+    """Query the cluster and return its metrics. See `docs/reference.md`. Errors of `query` propagate."""
     samples = query(queries.ClusterSamples())
     answers: dict[str, Sequence[Row]] = {
         "function_metrics": query(queries.ListFunctionMetrics()),

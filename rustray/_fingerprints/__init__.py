@@ -1,4 +1,4 @@
-"""Decides whether saved values are still valid, for the cache and for `resume`. docs/cache.md has the rules for users.
+"""Decides whether saved values are still valid, for the cache and for `resume`. See docs/saved-results.md.
 
 Start with `values/fingerprints.py`.
 

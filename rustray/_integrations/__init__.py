@@ -1,7 +1,7 @@
 """What RustRay knows about other libraries. Each library has one file, with the name of its top-level package.
 
 A file is imported only after its library, so a library that the program does not use costs nothing. To add a library,
-write its file and add it to the lists in `registry`. docs/libraries.md describes the results for users. This module has
+write its file and add it to the lists in `registry`. docs/what-a-worker-sees.md has the results. This module has
 what the files share.
 
 A reducer must never be worse than the library's own pickle. If it cannot be faithful, it raises `NotSendable`.

@@ -87,7 +87,7 @@ def per_worker(factory: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) ->
     """Return a function that gives `factory(*args, **kwargs)`. Each process loads this value once, at its first call.
 
     A worker keeps the value for later maps, cells and tasks. It loads again if the factory, its variables, the
-    arguments or the files of the loading have changed. docs/models.md has all rules.
+    arguments or the files of the loading have changed. docs/maps.md has all rules.
 
     Raises
     ------

@@ -1,4 +1,4 @@
-"""The questions for `rustray.clusters.Contact.query`: see docs/metrics.md. Their answers may change in any version."""
+"""The questions for `rustray.clusters.Contact.query`: see docs/reference.md. Any version may change their answers."""
 
 from rustray._base.wire.messages.queries import (
     ClusterSamples,

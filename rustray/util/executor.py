@@ -24,7 +24,7 @@ TASKS_PER_SLOT = 2
 
 
 class Executor(concurrent.futures.Executor):
-    """Runs functions on the cluster, in the place of a `ProcessPoolExecutor`. docs/libraries.md lists the differences.
+    """Runs functions on the cluster, in the place of a `ProcessPoolExecutor`. docs/pools.md lists the differences.
 
     Parameters
     ----------

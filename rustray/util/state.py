@@ -100,7 +100,7 @@ def summarize_tasks(*, timeout: float = TIMEOUT_S, detail: bool = False) -> Tabl
     """Count the tasks of the whole cluster by function. Functions that ran recently come first.
 
     The fields are "name", "running", "waiting", "finished", "failed", "cancelled", "lost", "retried", "mean_s" and
-    "p95_s" (seconds of a run), "peak_memory" (bytes of a worker), and other metrics in `docs/metrics.md`.
+    "p95_s" (seconds of a run), "peak_memory" (bytes of a worker), and other metrics in `docs/reference.md`.
     """
     rows = [
         row | {"lost": max(0, row.get("lost", 0) - row.get("ahead", 0))}

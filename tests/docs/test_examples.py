@@ -1,6 +1,7 @@
-"""The code of the guide and of some reference pages runs, and prints what the pages show.
+"""The code of the manual runs, and prints what the pages show.
 
 A block marked `python` or `ipython` is code. A block marked `text` is the output of the code before it, or its refusal.
+Blocks marked `py`, and blocks without a mark, need something that the tests do not have, and do not run here.
 In a notebook, "…" in an output stands for any text, and the comment `# raises NAME` expects an error.
 
 The frozen examples of earlier releases run too. They have no cards or messages, because any release may change these.
@@ -24,9 +25,10 @@ from tests.support.notebook import Notebook
 pytestmark = pytest.mark.slow
 
 RESTART = "Now restart the kernel"
-TESTED_APART = {"loops", "ssh", "sweep", "migrate", "variables"}  # in tests/ssh, and below
-SCRIPTS = sorted(page for page in (ROOT / "docs/guide").glob("*.md") if page.stem not in TESTED_APART)
-SCRIPTS += [ROOT / "docs/models.md", ROOT / "docs/runtime-env.md", ROOT / "docs/testing.md"]
+SCRIPTS = [
+    ROOT / f"docs/{name}.md" for name in ("maps", "migrate", "named-values", "pools", "tasks-and-actors")
+]
+TESTED_APART = {"refusals"}  # in tests/integration/notebook/test_refusals.py
 FROZEN = sorted(ROOT.glob("tests/data_folders/frozen/examples-*/*.md"))
 SCRIPTS += [page for page in FROZEN if page.stem in ("resources", "services")]
 
@@ -58,28 +60,18 @@ def title_of(page: Path) -> str:
 
 
 NOTEBOOKS = [
-    ROOT / f"docs/{name}.md"
-    for name in (
-        "tutorial",
-        "guide/loops",
-        "guide/migrate",
-        "guide/sweep",
-        "guide/variables",
-        "loops",
-        "map",
-        "functions",
-        "actors",
-        "workspaces",
-    )
+    page
+    for page in sorted(ROOT.glob("docs/*.md"))
+    if cells_of(page.read_text(encoding="utf-8")) and page.stem not in TESTED_APART
 ]
 NOTEBOOKS += [page for page in FROZEN if page not in SCRIPTS]
 
 
 @pytest.mark.parametrize("file", NOTEBOOKS, ids=title_of)
 def test_a_page_in_a_notebook(file: Path, tmp_path: Path) -> None:
-    if file.stem == "migrate":
+    if file in FROZEN and file.stem == "migrate":
         pytest.importorskip("submitit")
-    if file.stem in ("actors", "workspaces"):
+    if file.stem == "cells":
         pytest.importorskip("torch")
     page = file.read_text(encoding="utf-8")
     registry = folder_until_exit("rr-")  # `%rustray init` must not find the clusters of other tests
@@ -89,7 +81,10 @@ def test_a_page_in_a_notebook(file: Path, tmp_path: Path) -> None:
             if number > 0:
                 notebook.restart()
             notebook.run(f"%cd {tmp_path}")
+            if file.stem == "servers":  # its first cell needs a server: see tests/ssh
+                notebook.run("%load_ext rustray")
             run_cells(notebook, part)
+        notebook.run("import rustray\nrustray.shutdown()")
         if RESTART in page:  # the cluster of the first kernel may still be waiting for the second one
             notebook.run("%load_ext rustray\n%rustray init\n%rustray shutdown")
 
@@ -100,31 +95,31 @@ def test_a_page_as_a_script(page: Path, tmp_path: Path, monkeypatch: pytest.Monk
         monkeypatch.delenv(name, raising=False)
     cells = cells_of(page.read_text(encoding="utf-8"))
     assert cells
-    if page.stem == "testing":
-        (tmp_path / "test_page.py").write_text("\n".join(code for code, _output in cells))
-        command = [sys.executable, "-m", "pytest", "-q", "test_page.py"]
-        ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=2 * WAIT_S)
-        assert ran.returncode == 0, ran.stdout + ran.stderr
-        return
     printed = run_program("".join(f"{code}print(end='\\f')\n" for code, _output in cells), folder=tmp_path)
     for (code, output), actual in zip(cells, printed.split("\f")[:-1], strict=True):
         assert f"\n{output}" in f"\n{actual}", code  # on a slow machine, there can also be warnings
 
 
-def test_the_script_of_the_sweep_resumes_after_a_fix_of_its_package(tmp_path: Path) -> None:
-    cells = cells_of((ROOT / "docs/guide/sweep.md").read_text(encoding="utf-8"))
+def test_the_examples_of_tests_pass(tmp_path: Path) -> None:
+    section = (ROOT / "docs/tasks-and-actors.md").read_text(encoding="utf-8").split("\n## Tests\n")[1]
+    (tmp_path / "test_page.py").write_text("\n".join(code for code, _output in cells_of(section)))
+    command = [sys.executable, "-m", "pytest", "-q", "test_page.py"]
+    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=2 * WAIT_S)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+def test_the_script_of_the_sweep_resumes_after_a_fix_of_its_module(tmp_path: Path) -> None:
+    cells = cells_of((ROOT / "docs/saved-results.md").read_text(encoding="utf-8"))
     broken, fixed, script = [code.partition("\n")[2] for code, _ in cells if code.startswith("%%writefile")]
-    (tmp_path / "springs").mkdir()
-    (tmp_path / "springs/__init__.py").touch()
     (tmp_path / "sweep.py").write_text(script)
 
     def run(model: str) -> str:
-        (tmp_path / "springs/model.py").write_text(model)
+        (tmp_path / "springs.py").write_text(model)
         command = [sys.executable, "sweep.py"]
         return subprocess.run(
             command, cwd=tmp_path, capture_output=True, text=True, timeout=2 * WAIT_S
         ).stderr
 
-    assert "5 of 6 done, 1 failed" in run(broken)
-    assert "5 kept from before the code changed, 1 computed" in run(fixed)
+    assert "3 of 4 done, 1 failed" in run(broken)
+    assert "3 kept from before the code changed, 1 computed" in run(fixed)
     assert "1,1,1,inf" in (tmp_path / "periods.csv").read_text()

@@ -120,26 +120,3 @@ def test_broken_links_and_forgotten_pages_fail_the_build(tmp_path: Path) -> None
     warnings = [line for line in built.stderr.splitlines() if line.startswith("WARNING")]
     assert built.returncode != 0 and len(warnings) == 3, built.stderr
     assert all(text in built.stderr for text in ("'gone.sh'", "'#lost'", "- docs/page.md"))
-
-
-def test_the_guide_is_short() -> None:
-    pages = [ROOT / "docs/tutorial.md", *(ROOT / "docs/guide").glob("*.md")]
-    assert len(pages) <= 8
-    assert sum(len(page.read_text(encoding="utf-8").split()) for page in pages) <= 7_000
-
-
-def test_the_reference_of_loops_is_short() -> None:
-    page = (ROOT / "docs/loops.md").read_text(encoding="utf-8")
-    without_code = re.sub(r"^```.*?^```$", "", page, flags=re.DOTALL | re.MULTILINE)
-    prose = [line for line in without_code.splitlines() if not line.startswith("|")]
-    assert sum(len(line.split()) for line in prose) <= 1_500
-
-
-def test_each_section_about_loops_begins_with_a_cell_and_shows_its_output() -> None:
-    """test_examples.py runs these cells."""
-    page = (ROOT / "docs/loops.md").read_text(encoding="utf-8")
-    sections = re.split(r"^##+ ", page, flags=re.MULTILINE)[1:]
-    assert sections
-    for section in sections:
-        heading, _, text = section.partition("\n\n")
-        assert text.startswith("```ipython\n%%remote --map") and "\n```\n\n```text\n" in text, heading

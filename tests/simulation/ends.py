@@ -1,4 +1,4 @@
-"""Checks what happens to calls when their caller or their actor ends: the table in docs/actors.md."""
+"""Checks what happens to calls when their caller or their actor ends: the table in docs/tasks-and-actors.md."""
 
 from __future__ import annotations
 

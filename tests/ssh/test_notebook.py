@@ -120,7 +120,7 @@ def with_numpy(hosts: Hosts, notebook: LaptopNotebook) -> Iterator[None]:
 
 @pytest.mark.usefixtures("with_numpy")
 def test_the_table_of_the_guide_never_crosses_the_link(hosts: Hosts, notebook: LaptopNotebook) -> None:
-    guide = (ROOT / "docs/guide/variables.md").read_text().split("## A large table")[1].split("\n## ")[0]
+    guide = (ROOT / "docs/servers.md").read_text().split("## A large table")[1].split("\n## ")[0]
     cells = re.findall(r"^```i?python\n(.*?)^```", guide, re.DOTALL | re.MULTILINE)
     before = sum(hosts.laptop_bytes())
     shown = [notebook.ok(cell) for cell in cells]

@@ -1,4 +1,4 @@
-"""The notebook at the start of docs/slurm.md, on a real Slurm with three partitions."""
+"""The launchers and the checkpoint of docs/slurm.md, on a real Slurm with three partitions."""
 
 from __future__ import annotations
 

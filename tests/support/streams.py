@@ -1,4 +1,4 @@
-"""The random streams of a map, as docs/map.md describes them."""
+"""The random streams of a map, as docs/what-a-worker-sees.md describes them."""
 
 from __future__ import annotations
 

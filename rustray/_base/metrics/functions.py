@@ -226,7 +226,7 @@ class Functions:
         self._present.clear()
 
     def rows(self, histograms: bool = True) -> list[FunctionRow]:
-        """Return one row per function (docs/metrics.md). The most recently reported functions come first, OTHER last.
+        """Return one row per function. The most recently reported functions come first, OTHER last.
 
         Without `histograms`, the rows have a tenth of the size.
         """

@@ -1,4 +1,4 @@
-"""The rows in the answers to queries. docs/metrics.md lists the queries.
+"""The rows in the answers to queries. docs/reference.md lists the queries.
 
 A client drops the keys that are not declared here. Sizes are in bytes.
 """

@@ -12,6 +12,6 @@ def docs_folder() -> str:
     tree = os.path.abspath(os.path.join(__file__, "../../../.."))
     installed = [os.path.join(prefix, "share", "rustray") for prefix in (sys.prefix, site.getuserbase())]
     for parent in (tree, *installed):
-        if os.path.exists(os.path.join(parent, "docs", "magics.md")):
+        if os.path.exists(os.path.join(parent, "docs", "refusals.md")):
             return os.path.join(parent, "docs")
     return "docs"

@@ -175,7 +175,7 @@ class Replica:
         return self._folder.membership.waiting
 
     def heads(self) -> list[HeadRow]:
-        """Return a row for each head. docs/metrics.md describes the rows. Only the leader knows all values."""
+        """Return a row for each head. Only the leader knows all values."""
         return [{**row, "address": grpc_address(str(row["address"]))} for row in self._thread.heads()]
 
     def submit(self, op: str, payload: Mapping[str, object], callback: Callback) -> None:

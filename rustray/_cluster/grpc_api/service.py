@@ -1,4 +1,4 @@
-"""The gRPC service of a node for programs in any language (`wire/rustray.proto`, docs/grpc.md).
+"""The gRPC service of a node for programs in any language (`wire/rustray.proto`, docs/reference.md).
 
 Each method checks its request, passes it to the session, and converts the answer. The methods run in the event loop of
 the node. Functions that may block run in other threads.

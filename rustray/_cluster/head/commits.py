@@ -399,7 +399,7 @@ class Log(Protocol):
         """Commit a command. `then(result)` is called once, when the command is committed or has failed."""
 
     def heads(self) -> list[HeadRow]:
-        """Return a row for each head: see docs/metrics.md."""
+        """Return a row for each head."""
 
 
 class LocalLog:

@@ -1,6 +1,6 @@
 """The metrics of the nodes and of the whole cluster, their queries, and their copies on the other heads.
 
-`docs/metrics.md` has all names and units. Nothing here is written to the log, and all memory is bounded.
+`docs/reference.md` has all names and units. Nothing here is written to the log, and all memory is bounded.
 """
 
 from __future__ import annotations

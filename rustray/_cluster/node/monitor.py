@@ -66,7 +66,7 @@ class Rates:
 
 
 class Monitor:
-    """Sends samples of one node to the head (see docs/metrics.md)."""
+    """Sends samples of one node to the head (see docs/reference.md)."""
 
     def __init__(self, node: NodeAgent) -> None:
         self._node = node

@@ -31,7 +31,7 @@ what its imports have created, and the driver compares the modules with these re
    or a task assigns a setting, the whole module returns to its baseline. The model may depend on the old setting.
 
 tests/unit/pickling/test_local_rules.py has the tests of these rules. Rules 5 and 6 use the bytecode
-patterns of `writers`, whose limits are in docs/functions.md. Add no patterns: `rustray.setup` covers the other cases.
+patterns of `writers`, whose limits are in the manual. Add no patterns: `rustray.setup` covers the other cases.
 
 In each process:
 

@@ -34,7 +34,7 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def stubs(tmp_path: Path) -> Path:
-    """A folder with the stubs, created as in docs/grpc.md."""
+    """A folder with the stubs, created as in docs/reference.md."""
     pytest.importorskip("grpc_tools", reason="grpcio-tools of the test extra is not installed")
     out = [f"--python_out={tmp_path}", f"--grpc_python_out={tmp_path}"]
     proto = ["-I", str(ROOT / "rustray/_base/wire"), "rustray.proto"]
@@ -69,14 +69,14 @@ def test_client_without_rustray(cluster: Cluster, stubs: Path, check: str) -> No
 
 
 def test_the_client_in_the_documentation_works(cluster: Cluster, stubs: Path) -> None:
-    text = (ROOT / "docs/grpc.md").read_text()
+    text = (ROOT / "docs/reference.md").read_text()
     program = next(
-        code for code in re.findall(r"```python\n(.*?)```", text, re.DOTALL) if "import grpc\n" in code
+        code for code in re.findall(r"```py\n(.*?)```", text, re.DOTALL) if "import grpc\n" in code
     )
     (stubs / "client.py").write_text(program)
     status = rustray_command("status", "--json", "--address", cluster.address)
     printed = run("client.py", stubs=stubs, stdin=status)
-    assert printed.split("\n") == ["[1, 2, 3]", "6", ""]
+    assert printed.split("\n") == ["[1, 2, 3]", ""]
 
 
 def test_the_service_listens_on_the_loopback_interface(cluster: Cluster) -> None:

@@ -1,4 +1,4 @@
-"""What happens to a call when its caller or its actor ends: each field of the table in docs/actors.md."""
+"""What happens to a call when its caller or its actor ends: each field of the table in docs/tasks-and-actors.md."""
 
 from __future__ import annotations
 

@@ -161,7 +161,7 @@ def test_what_works_with_what(notebook: Notebook) -> None:
 
 # -- get your results back -----------------------------------------------------------------------------------
 
-WAYS = {row[0]: row[1] for row in table_of("docs/guide/sweep.md", "Get your results back")[1:]}
+WAYS = {row[0]: row[1] for row in table_of("docs/saved-results.md", "Get your results back")[1:]}
 FIRST_CELL = """%load_ext rustray
 %rustray init
 import time

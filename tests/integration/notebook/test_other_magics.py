@@ -45,7 +45,7 @@ def test_a_script_never_runs_without_its_variables(notebook: Notebook) -> None:
 def test_magics_that_need_the_kernel_are_refused_and_documented(notebook: Notebook) -> None:
     for name in "history", "whos":
         assert f"`%{name}` needs the notebook's kernel" in notebook.run(f"%%remote\n%{name}").error
-    page = (ROOT / "docs/magics.md").read_text()
+    page = (ROOT / "docs/cells.md").read_text()
     assert [name for name in NEED_THE_KERNEL | NEED_ALL_VARIABLES if f"`%{name}`" not in page] == []
 
 

@@ -1,4 +1,4 @@
-"""Runs the same functions through a task, a map and each method of the drop-ins. docs/libraries.md has the results."""
+"""Runs the same functions through a task, a map and each method of the drop-ins. docs/pools.md has the results."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_the_table_in_the_documentation() -> None:
         *([title, *cells] for title, cells in rows.items()),
     ]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
-    assert table in (ROOT / "docs/libraries.md").read_text(), table
+    assert table in (ROOT / "docs/pools.md").read_text(), table
 
 
 def test_the_worker_of_an_executor_keeps_what_a_call_has_assigned() -> None:

@@ -16,7 +16,7 @@ from rustray.util.multiprocessing import Pool
 pytestmark = pytest.mark.slow
 
 EXCLUDED = {
-    # These tests show the differences that docs/libraries.md lists.
+    # These tests show the differences that docs/pools.md lists.
     "test_traceback": "an error is also a TaskError, and its text has the traceback",
     "test_map_unplicklable": "the error is a SerializationError",
     "test_unpickleable_result": "a lambda can be pickled",

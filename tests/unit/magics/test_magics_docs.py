@@ -1,11 +1,10 @@
-"""`docs/magics.md` describes exactly the existing commands and options, with valid equivalents in Python."""
+"""`docs/reference.md` lists exactly the existing commands and options. Their equivalents in Python are valid."""
 
 from __future__ import annotations
 
 import ast
 import inspect
 import re
-from collections import defaultdict
 from dataclasses import fields
 from pathlib import Path
 
@@ -21,7 +20,7 @@ from rustray._magics.commands.line_magic import RUSTRAY
 from rustray._maps.driver.options import MapOptions
 from rustray.util import state
 
-DOCS = (Path(__file__).parents[3] / "docs" / "magics.md").read_text(encoding="utf-8")
+DOCS = (Path(__file__).parents[3] / "docs" / "reference.md").read_text(encoding="utf-8")
 EQUIVALENTS = {
     name: (command.epilog or "").removeprefix("In Python: ") for name, command in RUSTRAY.commands.items()
 }
@@ -29,7 +28,7 @@ EQUIVALENTS = {
 
 def tables(section: str) -> list[list[list[str]]]:
     """The tables of a section. Each is a list of rows without the header."""
-    text = DOCS.split(f"## {section}\n")[1].split("\n## ")[0]
+    text = DOCS.split(f"## {section}\n")[1].split("\n##")[0]
     found = []
     for block in re.findall(r"(?:^\|.*\n)+", text, re.MULTILINE):
         lines = [line.replace("\\|", "\0") for line in block.splitlines()]
@@ -49,21 +48,11 @@ def usage(name: str, command: Parser) -> str:
     return " ".join([name, *arguments])
 
 
-def test_commands_and_equivalents() -> None:
-    commands, _options = tables("`%rustray`")
-    documented = {row[0].strip("`"): row[1].strip("`") for row in commands}
+def test_commands_and_their_options() -> None:
+    (rows,) = tables("`%rustray`")
+    documented = {command: set(flags(row[1])) for row in rows for command in re.findall("`(.+?)`", row[0])}
     assert documented == {
-        usage(name, command): EQUIVALENTS[name] for name, command in RUSTRAY.commands.items()
-    }
-
-
-def test_options_of_commands() -> None:
-    _commands, rows = tables("`%rustray`")
-    documented = defaultdict(set)
-    for row in rows:
-        documented[row[1].strip("`")].update(flags(row[0]))
-    assert documented == {
-        name: set(command.options) for name, command in RUSTRAY.commands.items() if command.options
+        usage(name, command): set(command.options) for name, command in RUSTRAY.commands.items()
     }
 
 
@@ -77,7 +66,7 @@ def test_each_flag_of_a_map_is_shown_with_its_keyword() -> None:
     equivalents = {flag: row[1] for row in tables("`%%remote`")[0] for flag in flags(row[0])}
     for option in fields(MapOptions):
         if flag := option.metadata["flag"]:
-            assert equivalents[flag].startswith(f"`rustray.map(f, xs, {option.name}=")
+            assert equivalents[flag].startswith(f"`{option.name}=")
 
 
 @pytest.mark.parametrize("code", [code for code in EQUIVALENTS.values() if code])

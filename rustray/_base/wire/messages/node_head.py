@@ -460,7 +460,7 @@ class LinkUsage(NamedTuple):
 
 
 class UsageSample(Reported):
-    """The usage of a machine and a node. `values` contains the `SAMPLED` numbers: see docs/metrics.md."""
+    """The usage of a machine and a node. `values` contains the `SAMPLED` numbers: see docs/reference.md."""
 
     machine: Text
     values: dict[str, Int | Number]

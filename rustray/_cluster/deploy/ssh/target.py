@@ -27,7 +27,7 @@ _ADDRESS = re.compile(
 
 @dataclass(frozen=True)
 class SshTarget:
-    """A server, and the options of its cluster. docs/guide/ssh.md describes them. "" and None mean "not given"."""
+    """A server, and the options of its cluster. docs/servers.md describes them. "" and None mean "not given"."""
 
     destination: str  # "[USER@]HOST"
     port: str = ""

@@ -13,6 +13,7 @@ import pytest
 from rustray._base.metrics.functions import FUNCTIONS, OTHER, Functions
 from rustray._dashboard import prometheus
 from rustray._dashboard.prometheus import METRICS
+from tests.support.manual import REFERENCE, reference_with
 from tests.support.metrics import owned, ran
 from tests.support.queries import name_of
 
@@ -172,8 +173,26 @@ def test_grafana_dashboard_uses_only_existing_metrics() -> None:
     assert len(set(places)) == len(places) == len({panel["id"] for panel in dashboard["panels"]})
 
 
-def test_documentation_has_every_metric() -> None:
-    text = (DOCS / "metrics.md").read_text()
-    assert set(re.findall(f"`({EVERY})`", text)) == exported()
-    for name, key, _text in itertools.chain(*METRICS.values()):
-        assert f"`rustray_{name}` | {prometheus._kind(name, key)} |" in text
+def page() -> str:
+    rows = [
+        [
+            f"`rustray_{name}`",
+            prometheus._kind(name, key),
+            ", ".join(prometheus._LABELS.get(source, {})),
+            text.removesuffix("."),
+        ]
+        for source, metrics in METRICS.items()
+        for name, key, text in metrics
+    ]
+    return reference_with(
+        "tests.unit.base.metrics.test_prometheus", [["name", "kind", "labels", "meaning"], *rows]
+    )
+
+
+def test_the_page_is_current() -> None:
+    advice = "run `python -m tests.unit.base.metrics.test_prometheus`"
+    assert REFERENCE.read_text(encoding="utf-8") == page(), advice
+
+
+if __name__ == "__main__":
+    REFERENCE.write_text(page(), encoding="utf-8")

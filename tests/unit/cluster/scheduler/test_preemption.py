@@ -156,4 +156,4 @@ def test_number_of_suspended_workers_is_limited() -> None:
             if isinstance(action, Suspend):
                 env.suspended(action.lease)
         most = max(most, env.scheduler.status.totals()["suspended"])
-    assert 1 < most <= 4  # half of six plus one for the CPU, see docs/scheduling.md
+    assert 1 < most <= 4  # half of six plus one for the CPU, see docs/clusters.md

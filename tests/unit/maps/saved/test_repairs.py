@@ -1,4 +1,4 @@
-"""The rule for repairs is the table in docs/map.md."""
+"""The rule for repairs is the table in docs/saved-results.md."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ EITHER = [False, True]
     ],
 )
 def test_the_table(row, resumes, keeps_errors, has_failed_element):
-    lines = (ROOT / "docs/map.md").read_text().splitlines()
+    lines = (ROOT / "docs/saved-results.md").read_text().splitlines()
     for facts in product(resumes, keeps_errors, has_failed_element):
         after_edit = "kept" if can_be_repair(Attempt(*facts)) else "`ResumeError`"
         assert f"| {row} | kept | {after_edit} |" in lines
