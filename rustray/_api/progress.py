@@ -14,11 +14,9 @@ from rustray._api.core import wait
 from rustray._base.errors import OptionError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.model.option_checks import type_text
-from rustray._base.text import duration, pace_left, rate_text, short_duration, time_left
+from rustray._base.text import pace_left, rate_text, short_duration, time_left
 from rustray._base.wire.messages.queries import ExpectedRunTimes
-from rustray._client.inputs import input_of
 from rustray._client.objects import ObjectRef, error_of, is_ready, task_of
-from rustray._client.records import Task
 from rustray._client.session import Session, current
 from rustray._console import bars, cells, output
 from rustray._console.bars import Bar
@@ -27,9 +25,6 @@ from rustray._integrations.ipykernel import kernel_shell
 COUNT_EVERY_S = 0.25
 SHARE = 10
 """Counting takes at most 1/SHARE of the time."""
-SLOW_S = 3.0
-SLOW_FACTOR = 5.0
-"""A running task is named if it has run for this many seconds, and this many times as long as usual."""
 
 Refs = TypeVar("Refs")
 
@@ -99,7 +94,6 @@ class _ProgressDisplay:
         self._ended = 0
         self._ended_at = self._started
         self._pace = PaceClock(self._started)
-        self._run_times = RunTimeQuery(session)
         self._screen = BarDisplay(session)
         session.objects.want_pending(refs)
 
@@ -128,21 +122,9 @@ class _ProgressDisplay:
             self._ended_at = now
         pace_s = self._pace.seconds(now, count.running)
         shown = bar(self._desc, count, now - self._started, self._before, now - self._ended_at, pace_s)
-        self._screen.show(shown._replace(details=(*shown.details, *self._straggler(now))))
+        self._screen.show(shown)
         self._pause = max(COUNT_EVERY_S, SHARE * (time.monotonic() - now))
         return not count.left
-
-    def _straggler(self, now: float) -> list[str]:
-        """Describe the oldest running task, if it takes much longer than the mean of its function."""
-        seconds, task = self._counter.oldest
-        if task is None or seconds < SLOW_S:
-            return []
-        mean = self._run_times.get(now, [task.target.key]).get(task.target.key)
-        if mean is None or seconds < SLOW_FACTOR * mean:
-            return []
-        line = self._session.describer.line_of(task)
-        text = f"{task.target.name}({input_of(task)}) has run for {short_duration(seconds)} (mean {duration(mean)})"
-        return [text + (line and f", at {line}")]
 
 
 def bar(
@@ -239,16 +221,12 @@ def seconds_left(count: Count, seconds: float, before: int, quiet_s: float = 0.0
 
 
 class TaskCounter:
-    """Counts the tasks of some refs, by state. `pending` has the refs whose tasks have not ended.
-
-    `oldest` has the running time of the oldest running task, and this task.
-    """
+    """Counts the tasks of some refs, by state. `pending` has the refs whose tasks have not ended."""
 
     def __init__(self, session: Session, refs: Iterable[ObjectRef]) -> None:
         self._lock = session.objects.lock
         self.pending = list(refs)
         self._total = len(self.pending)
-        self.oldest: tuple[float, Task | None] = 0.0, None
         self._failed = 0
         self._cancelled = 0
 
@@ -265,14 +243,9 @@ class TaskCounter:
         self.pending = pending
         with self._lock:
             sent = {task: task.sent_to for ref in pending if (task := task_of(ref)) and task.sent_to}
-            running = [
-                (seconds, task)
-                for task, runner in sent.items()
-                if (seconds := runner.run_s(task)) is not None
-            ]
-        self.oldest = max(running, key=lambda pair: pair[0], default=(0.0, None))
+            running = sum(runner.run_s(task) is not None for task, runner in sent.items())
         done = self._total - len(pending) - self._failed - self._cancelled
-        return Count(self._total, done, self._failed, len(running), self._cancelled)
+        return Count(self._total, done, self._failed, running, self._cancelled)
 
 
 class RunTimeQuery:

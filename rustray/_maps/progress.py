@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import statistics
 
-from rustray._api.progress import SLOW_FACTOR, SLOW_S
 from rustray._base.advice import is_hidden
 from rustray._base.text import counted, duration, rate_text, short_duration, state_and_time, time_left
 from rustray._console.bars import task_counts
@@ -15,6 +14,10 @@ from rustray._maps.records import Advice, Origin, Refusal, RunningElement, Statu
 from rustray._maps.state import MapState
 
 MAX_NOTES = 5
+SLOW_S = 3.0
+"""A running element is not named before it has run for this many seconds."""
+SLOW_FACTOR = 5.0
+"""The time left is unknown while an element takes this many times the median."""
 NAMED_FACTOR = 2.0
 """A running element is named once it has taken this many times the median."""
 

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray._api import progress
 from rustray._api.explanation import Explanation
 from rustray._base.wire.messages.queries import ListErrors, ListTaskEvents, ListWorkerLoads
 from rustray._client.session import current
@@ -190,24 +189,6 @@ def test_a_map_names_its_straggler_in_compiled_code(pipe: tuple[str, Callable[[]
     assert "pipe   has run for" in text and " left" not in text
     pipe[1]()
     assert results.wait()[5] == 1
-
-
-@pytest.mark.slow
-def test_a_progress_bar_names_its_straggler(gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
-    def read(name):
-        return name == "late.csv" and gate.wait()
-
-    monkeypatch.setattr(progress, "SLOW_S", 0.0)
-    monkeypatch.setattr(progress, "SLOW_FACTOR", 0.0)
-    shown: list[str] = []
-    monkeypatch.setattr(progress.BarDisplay, "show", lambda _screen, bar: shown.append(bar.text()))
-    function = rustray.remote(read)
-    rustray.get([function.remote("early.csv") for _ in range(5)])
-    ref = rustray.progress(function.remote("late.csv"), block=False)
-    eventually(lambda: "read('late.csv') has run for" in shown[-1] and " in wait()" in shown[-1])
-    gate.open()
-    rustray.get(ref)
-    eventually(lambda: "1 of 1 done" in shown[-1])
 
 
 def test_errors_are_grouped_with_an_example_after_their_refs_are_gone() -> None:
