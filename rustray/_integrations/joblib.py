@@ -7,8 +7,7 @@ import sys
 from typing import Any
 
 from rustray._base import patches
-from rustray._base.system.modules import imported
-from rustray._integrations import host, package_of
+from rustray._integrations import host
 
 
 def set_up_worker() -> None:
@@ -34,15 +33,6 @@ def _divide_threads(loky: Any) -> None:
         return variables
 
     patches.replace(loky, "_prepare_worker_env", prepare)
-
-
-def uses_cluster() -> bool:
-    """Return whether this thread has selected RustRay's backend."""
-    parallel = imported("joblib.parallel")
-    if parallel is None:
-        return False
-    backend, _n_jobs = parallel.get_active_backend()
-    return package_of(type(backend)) == "rustray"
 
 
 def _create_backend(**arguments: object) -> object:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
-import re
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -15,9 +13,9 @@ from rustray._cells.code.once import note_once
 from rustray._cells.kernel.sent_settings import send_settings
 from rustray._cells.variables.sharing import with_globals
 from rustray._client.session import current
-from rustray._integrations import joblib, package_of, pyro
+from rustray._integrations import package_of, pyro
 from rustray._integrations.mlflow import active_run_name
-from rustray._pickling.global_names import code_names, imported_modules
+from rustray._pickling.global_names import imported_modules
 
 
 def prepare_settings(
@@ -55,25 +53,6 @@ def note_mlflow_run(code: CellCode, space: dict[str, object]) -> None:
         advise(
             f"The notebook's MLflow run {name!r} is not active on the cluster, so this cell does not log to it. "
             "Start the run in the cell: with mlflow.start_run():"
-        )
-
-
-def note_joblib_backend(code: CellCode, space: dict[str, object]) -> None:
-    """A cell does not get the backend, because its jobs might wait for the CPUs that the cell itself has reserved."""
-    if not joblib.uses_cluster():
-        return
-    words = set(re.findall(r"\w+", code.source))
-    for value in with_globals(code.reads, space).values():
-        if type(value) is FunctionType and value.__globals__ is space:
-            words |= code_names(value.__code__)
-            # The names of keyword arguments are tuples among the constants.
-            words.update(*(names for names in value.__code__.co_consts if type(names) is tuple))
-        elif type(n_jobs := inspect.getattr_static(value, "n_jobs", None)) is int and n_jobs != 1:
-            words.add("n_jobs")
-    if words & {"n_jobs", "Parallel"} and not words & {"parallel_config", "parallel_backend"}:
-        note_once(
-            'The notebook\'s joblib.parallel_config("rustray") does not apply in a remote cell, so joblib uses only '
-            "the CPUs of one machine there. To use the whole cluster, run the cell without %%remote."
         )
 
 

@@ -34,7 +34,6 @@ from rustray._cells.kernel.arrival import fetch_needed
 from rustray._cells.kernel.cell import Cell, cell_number
 from rustray._cells.kernel.named_cells import MAX_NAMED_CELLS, named_cells
 from rustray._cells.kernel.process_state import (
-    note_joblib_backend,
     note_mlflow_run,
     note_pyro_parameters,
     prepare_settings,
@@ -208,7 +207,6 @@ def _run(
     session = notebook_session()
     prepare_settings(shell, code, is_workspace=prepared is not None)
     note_mlflow_run(code, shell.user_ns)
-    note_joblib_backend(code, shell.user_ns)
     if prepared is None:
         note_pyro_parameters(code, shell.user_ns, cell.name)
         cell_inputs.for_plain_cell(shell, code, cell.input)

@@ -78,22 +78,6 @@ def test_the_processes_of_joblib_divide_the_cpus_of_a_cell(wide: Notebook) -> No
     assert wide.run("%%remote\nin_jobs()").value == "['2']"
 
 
-def test_a_cell_notes_that_it_lacks_the_backend_of_joblib(wide: Notebook) -> None:
-    wide.run("import rustray.util.joblib\nconfig = joblib.parallel_config('rustray')")
-    try:
-        for cell in (
-            "\n1 + 1",
-            "\njoblib.hash(1)",
-            "\nlimits",
-            "\nwith joblib.parallel_config('threading'): in_jobs()",
-            " --map\nfor n_jobs in [1]: pass",
-        ):
-            assert "does not apply" not in wide.run(f"%%remote{cell}").text["stderr"]
-        assert "does not apply" in wide.run("%%remote\nin_jobs()").text["stderr"]
-    finally:
-        wide.run("config.unregister()")
-
-
 def test_a_product_is_hashed_after_its_start_and_can_be_resumed(wide: Notebook) -> None:
     wide.run("""
 from fractions import Fraction
