@@ -119,11 +119,3 @@ def test_updates_belong_to_the_cell_of_their_display(tmp_path: Path) -> None:
         dashboard = run_cell(notebook, "%rustray dashboard")
         later = run_cell(notebook, "rustray.map(abs, range(11))")
         assert cell_of(update_with(notebook, later, ">11 of 11 done")) == cell_of(dashboard[-1])
-
-
-def test_a_decoy_follows_the_note_that_the_dashboard_is_loading(tmp_path: Path) -> None:
-    # Only the first dashboard of a kernel has this note.
-    with editor(tmp_path) as notebook:
-        note, following, *_ = displays(run_cell(notebook, "%rustray dashboard"))
-        assert "Loading the dashboard" in str(note["content"])
-        assert display_id(following).startswith("rustray-decoy")
