@@ -24,7 +24,6 @@ from rustray._console import tracebacks
 from rustray._integrations.shell_commands import guard_commands, remove_guard
 from rustray._magics.batch_end import wait_after_last_cell
 from rustray._magics.cells.cell_magics import CellMagics, awaiting_loop_cell
-from rustray._magics.cells.workspace_completion import complete_in_workspace
 from rustray._magics.commands import commands
 from rustray._magics.commands.commands import Text
 from rustray._magics.commands.connect import already_connected
@@ -217,15 +216,7 @@ def attach_completer(shell: InteractiveShell) -> None:
         text = context.text_until_cursor
         magic = magic_at(text)
         if magic is None:
-            typed, names = complete_in_workspace(context.full_text, text)
-            if not names:
-                return {"completions": [], "suppress": False}
-            return {
-                "completions": [SimpleCompletion(text=name, type="instance") for name in names],
-                "matched_fragment": typed,
-                # A variable of the workspace hides the notebook's variable with its attributes.
-                "suppress": "." in typed,
-            }
+            return {"completions": [], "suppress": False}
         candidates = complete(*magic, lambda kind: commands.names(kind, shell.user_ns))
         return {
             "completions": [SimpleCompletion(text=name, type="keyword") for name in candidates],

@@ -6,7 +6,6 @@ same dict, but only until the next cell is prepared.
 
 from __future__ import annotations
 
-import functools
 import gc
 import json
 import os
@@ -132,14 +131,6 @@ class WorkspaceRank:
             machine = self._machine._replace(port=probe.getsockname()[1])
         imported = [local.name for local in modules.all_local()]
         return RankNames(self._recorded | own_names(), read, imported, machine)
-
-    def attributes(self, path: str) -> list[str]:
-        """Return the attributes of a dotted name such as "model.layer", for the Tab key."""
-        name, *parts = path.split(".")
-        try:
-            return dir(functools.reduce(getattr, parts, workspace_globals[name]))
-        except Exception:  # a misspelt name, or a property of the user's class
-            return []
 
     def _give_back(self) -> None:
         for name in borrowed.keys() - own_names():

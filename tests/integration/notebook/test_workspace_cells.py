@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import Gate, eventually, is_running
-from tests.support.notebook import OPEN, PATIENT, Notebook, Shown
+from tests.support.notebook import OPEN, Notebook, Shown
 
 RANK = "import os\nrank = int(os.environ['RANK'])\n"
 
@@ -303,20 +303,6 @@ def test_a_variable_that_only_some_ranks_have(notebook: Notebook) -> None:
     assert notebook.run("best, total").value == "([42, None], [1, 2])"
     shown = notebook.run("%%remote -w w -o never\nif rank > 1:\n    never = 1")
     assert "has not assigned never" in shown.error + shown.text["stderr"]
-
-
-def test_the_tab_key_completes_the_variables_of_the_workspace(notebook: Notebook) -> None:
-    def completed(typed: str) -> set[str]:
-        source = f"%%remote -w w\n{typed}"
-        reply = notebook.client.complete(source, reply=True, timeout=notebook.cell_s)["content"]
-        return {(source[: reply["cursor_start"]] + match).splitlines()[1] for match in reply["matches"]}
-
-    notebook.run(f"{PATIENT}\nlayer_count = layer_names = 1")
-    cell(notebook, "layer_names = ['input']")
-    cell(notebook, "layer_sizes = [1]")
-    assert completed("1 + layer_") == {"1 + layer_count", "1 + layer_names", "1 + layer_sizes"}
-    assert completed("len(layer_names.re") == {"len(layer_names.remove", "len(layer_names.reverse"}
-    assert completed("layer_count.bit_l") == {"layer_count.bit_length"}
 
 
 @pytest.mark.parametrize("work", ["rustray.map(abs, [1])", "%%remote -w other --num-cpus 1\n1"])
