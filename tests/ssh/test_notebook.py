@@ -21,14 +21,14 @@ from tests.support.random_cells import LOW_LIMIT, compare_day
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 HELPER = """
-import os, socket, time
+import contextlib, logging, os, socket, time
 
 def scaled(x):
     return socket.gethostname(), x * int(open("factor.txt").read())
 
 def count(path):
-    with open(path, "a") as file:
-        file.write(".")
+    with contextlib.closing(logging.FileHandler(path)) as log:  # iterations may share only a log
+        log.stream.write(".")
 
 def wait(gate):
     count(f"{gate}.waited")

@@ -28,7 +28,7 @@ def simulate(number):
     if number >= {evening}:
         os.system("until [ -e /mnt/{name}/night ]; do sleep 0.2; done")
     time.sleep(0.4)
-    os.system("echo >>/mnt/{name}/calls")
+    os.system("echo >>/mnt/{name}/calls.log")
     return number / 7
 """
 PRODUCT = """
@@ -87,7 +87,7 @@ def test_a_loop_runs_through_the_night(
     hosts: Hosts, notebook: LaptopNotebook, name: str, loop: str, evening: int, restarts: bool
 ) -> None:
     """The laptop sleeps after `evening` iterations. The values of a sum have 800 MiB."""
-    calls = hosts.shared / name / "calls"
+    calls = hosts.shared / name / "calls.log"
     hosts.write(calls, "")
     setup = SETUP.format(name=name, evening=evening)
     notebook.ok(setup)

@@ -11,12 +11,13 @@ from tests.support import Gate, ticks
 from tests.support.notebook import Notebook, Shown
 
 BEGINNING = """%load_ext rustray
-import datetime, json, math, os, time
+import contextlib, datetime, json, logging, math, os, time
 import rustray
 
 def count(name):
-    with open(os.path.join(SHARED, name), "a") as file:
-        file.write(".")
+    # Iterations may share only a log.
+    with contextlib.closing(logging.FileHandler(os.path.join(SHARED, name))) as log:
+        log.stream.write(".")
 
 def wait(name):
     count(f"{name}.waited")
