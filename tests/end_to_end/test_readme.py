@@ -16,10 +16,10 @@ import rustray._cli as cli
 from rustray._cli import run_commands
 from rustray.testing import Cluster
 from tests.conftest import folder_until_exit
-from tests.support import ROOT, eventually, run_program, rustray_command, ticks
+from tests.support import eventually, run_program, rustray_command, ticks
 from tests.support.notebook import Notebook, Shown
 from tests.support.patient_head import PatientCluster
-from tests.support.readme import example, first_example, shortened
+from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, example, first_example, shortened
 
 CPUS = 2
 
@@ -61,6 +61,24 @@ def test_an_array_comes_back_if_only_its_end_has_changed(notebook: Notebook) -> 
     assert succeed(notebook, "field[-2:].tolist()").value == "[0.0, 7.0]"
 
 
+def test_the_cell(notebook: Notebook) -> None:
+    succeed(notebook, example("%%remote\n"))
+    assert succeed(notebook, "spectrum.shape, round(spectrum[0] / 100)").value == "((1000,), 5)"
+
+
+def test_the_curve_and_the_peek(notebook: Notebook) -> None:
+    # On a fast machine, the cell would end too early with its own number of steps.
+    shown = succeed(notebook, example("%%remote -b").replace("10_000", "10_000_000"))
+    try:
+        notebook.wait_until(
+            lambda: any("<svg" in card and "estimates" in card for card in shown.html.values())
+        )
+        assert "3.14" in succeed(notebook, example("%rustray peek")).value
+        assert "pi" in succeed(notebook, "%rustray explain").value
+    finally:
+        succeed(notebook, "%rustray cancel pi")
+
+
 def test_the_actor(notebook: Notebook) -> None:
     succeed(notebook, example("%%actor"))
     assert succeed(notebook, "[rustray.get(counter.add.remote(5)) for _ in range(2)]").value == "[5, 10]"
@@ -75,13 +93,13 @@ def test_the_script(tmp_path: Path) -> None:
 
 
 def repaired(loop: str) -> str:
-    """Return the loop of the README for files with any header. Each iteration that runs prints a word."""
+    """Return the sweep for files with any header. Each iteration that runs prints a word."""
     return loop.replace("data.y", "data.iloc[:, 0]") + "\n    print('computing')"
 
 
 def test_the_first_loop_has_plots_and_a_table(notebook: Notebook) -> None:
     # On a fast machine, the loop would end too early with its own inputs.
-    cell = notebook.start(example("%%remote").replace("range(8000)", "range(80_000)"))
+    cell = notebook.start(example("%%remote --map").replace("range(8000)", "range(80_000)"))
     html = notebook.shown[cell].html
     notebook.read(until=lambda _message: any("<svg" in card for card in html.values()))
     (card,) = html.values()
@@ -96,9 +114,8 @@ def test_the_first_loop_has_plots_and_a_table(notebook: Notebook) -> None:
 
 
 def test_a_name_chooses_the_inner_loop(notebook: Notebook) -> None:
-    line = re.findall(r"`(%%remote --map \w+)`", (ROOT / "README.md").read_text())[0]
     nest = "import os\nfor size in [2]:\n    kernel = os.getpid()\n    pids = [os.getpid() for trial in range(size)]"
-    succeed(notebook, f"{line}\n{nest}")
+    succeed(notebook, f"%%remote --map trial\n{nest}")
     assert succeed(notebook, "kernel == os.getpid(), kernel in pids").value == "(True, False)"
 
 
@@ -113,7 +130,7 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     for file, content in zip(files, ["y\n1\n", "Y\n2\n", "y\n3\n"], strict=True):
         Path(file).write_text(content)
     succeed(notebook, f"import pandas as pd\nfiles = {files!r}")
-    magic, body = example("%%remote --map --name").split("\n", 1)
+    magic, body = SWEEP.split("\n", 1)
     fixed = repaired(body)
 
     def computed(option: str) -> int:
@@ -171,7 +188,7 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
     """This notebook has its own cluster, which stops in the evening."""
     init, long_cell = first_example()
     first_cell = shortened(long_cell)
-    magic, body = example("%%remote --map --name").split("\n", 1)
+    magic, body = SWEEP.split("\n", 1)
     fixed = f"{magic} --resume --cache\n{repaired(body)}"
     (tmp_path / "data").mkdir()
     for number, header in enumerate("yYy"):
@@ -194,16 +211,16 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         succeed(today, first_cell.removeprefix("%%remote --map\n"))
         assert succeed(today, "len(parallel), parallel == distances").value == "(100, True)"
         succeed(today, untrained)
-        assert "From the cache" not in succeed(today, example("%%remote --cache")).text["stdout"]
+        assert "From the cache" not in succeed(today, CACHED_FIT).text["stdout"]
         succeed(today, untrained)
-        succeed(today, example("%%remote -b"))
+        succeed(today, BACKGROUND_FIT)
         assert succeed(today, "%rustray get\nmodel.slope").value == "3.0"
         assert "2 of 3 done, 1 failed" in today.run(f"{magic}\n{body}").card
         notes = notes_in(today)
         today.restart()
         succeed(today, beginning)
         succeed(today, untrained)
-        assert "From the cache" in succeed(today, example("%%remote --cache")).text["stdout"]
+        assert "From the cache" in succeed(today, CACHED_FIT).text["stdout"]
         assert succeed(today, "model.slope, type(model) is Line").value == "(3.0, True)"
         assert succeed(today, fixed).text["stdout"].count("computing") == 1
         succeed(today, "%rustray shutdown")

@@ -17,7 +17,7 @@ from tests.engines.conftest import START_S, Python, is_listening, ray_head
 from tests.engines.pods import DaskPods, isolated_python
 from tests.support import eventually
 from tests.support.notebook import Notebook, Shown
-from tests.support.readme import example, shortened
+from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, example, shortened
 
 FILES = {
     **{f"data/run_{number}.csv": f"y\n{number}\n10\n" for number in range(3)},
@@ -164,17 +164,17 @@ def test_a_resumed_loop_equals_plain_python(project: Project, tmp_path: Path, na
 
 
 def test_the_cells_of_the_readme_equal_plain_python(project: Project) -> None:
-    walks = shortened(example("%%remote"))
+    walks = shortened(example("%%remote --map"))
     project.run(walks.partition("\n")[2] + "\nexpected = distances")
     project.run(walks)
     assert project.run("distances is not expected and distances == expected").value == "True"
     project.run("class Line:\n    def fit(self, X, y):\n        self.slope = y / X")
     project.run("model, X, y = Line(), 2, 6")
-    project.run(example("%%remote -b"))
+    project.run(BACKGROUND_FIT)
     assert project.run("%rustray get\nmodel.slope").value == "3.0"
     for is_cached in False, True:
         project.run("model = Line()")
-        assert ("From the cache" in project.run(example("%%remote --cache")).text["stdout"]) is is_cached
+        assert ("From the cache" in project.run(CACHED_FIT).text["stdout"]) is is_cached
         assert project.run("model.slope").value == "3.0"
     project.run(example("%%actor"))
     assert project.run("[rustray.get(counter.add.remote(5)) for _ in range(2)]").value == "[5, 10]"
@@ -331,7 +331,7 @@ def test_the_sweep_of_the_readme_resumes_after_a_restart(project: Project) -> No
     project.write({"data/run_1.csv": "Y\n1\n10\n"})
     project.run(listing)
     project.run("%%remote\nPath('results/of_another_cell.txt').write_text('1')")
-    sweep = example("%%remote --map --name")
+    sweep = SWEEP
     sweep = sweep.replace(
         "    means.append", "    data.to_csv(path.replace('data/', 'results/'))\n    means.append"
     )

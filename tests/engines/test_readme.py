@@ -11,7 +11,7 @@ import pytest
 from tests.engines.conftest import START_S
 from tests.support import Gate
 from tests.support.notebook import Notebook
-from tests.support.readme import example, shortened
+from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, example, shortened
 
 
 def value_of(notebook: Notebook, source: str) -> str | None:
@@ -39,15 +39,15 @@ def test_a_worker_without_jupyter_draws_a_figure(notebook: Notebook) -> None:
 
 
 def test_the_cells_and_the_actor(notebook: Notebook) -> None:
-    value_of(notebook, shortened(example("%%remote")))
+    value_of(notebook, shortened(example("%%remote --map")))
     assert value_of(notebook, "len(distances)") == "100"
     value_of(notebook, "class Line:\n    def fit(self, X, y):\n        self.slope = y / X")
     value_of(notebook, "model, X, y = Line(), 2, 6")
-    value_of(notebook, example("%%remote -b"))
+    value_of(notebook, BACKGROUND_FIT)
     assert value_of(notebook, "%rustray get\nmodel.slope") == "3.0"
     for is_cached in False, True:
         value_of(notebook, "model = Line()")
-        assert ("From the cache" in notebook.run(example("%%remote --cache")).text["stdout"]) is is_cached
+        assert ("From the cache" in notebook.run(CACHED_FIT).text["stdout"]) is is_cached
         assert value_of(notebook, "model.slope") == "3.0"
     value_of(notebook, example("%%actor"))
     assert value_of(notebook, "[rustray.get(counter.add.remote(5)) for _ in range(2)]") == "[5, 10]"
@@ -57,7 +57,7 @@ def test_the_sweep(notebook: Notebook, tmp_path: Path) -> None:
     for number, header in enumerate("yYy"):
         (tmp_path / f"run_{number}.csv").write_text(f"{header}\n{number}\n")
     value_of(notebook, f"import glob, pandas as pd\nfiles = sorted(glob.glob('{tmp_path}/*.csv'))")
-    sweep = example("%%remote --map --name")
+    sweep = SWEEP
     assert "2 of 3 done, 1 failed" in notebook.run(sweep).card
     fixed = sweep.replace("\n", " --resume --cache\n", 1).replace("data.y", "data.iloc[:, 0]")
     assert "1 computed" in notebook.run(fixed).card

@@ -1,10 +1,19 @@
-"""The examples of README.md."""
+"""The examples of README.md, and cells for what it only describes."""
 
 from __future__ import annotations
 
 import re
 
 from tests.support import ROOT
+
+SWEEP = """\
+%%remote --map --name fits --timeout 600
+means = []
+for path in files:
+    data = pd.read_csv(path)
+    means.append(data.y.mean())"""
+BACKGROUND_FIT = "%%remote -b\nmodel.fit(X, y)"
+CACHED_FIT = "%%remote --cache\nmodel.fit(X, y)"
 
 
 def example(start: str) -> str:
@@ -14,11 +23,11 @@ def example(start: str) -> str:
 
 
 def first_example() -> list[str]:
-    """Return the first two cells: the one that starts a cluster, and the one that runs on it."""
-    return [example("%load_ext rustray"), example("%%remote")]
+    """Return the cell that starts a cluster, and the loop."""
+    return [example("%load_ext rustray"), example("%%remote --map")]
 
 
 def shortened(loop: str) -> str:
-    """Give the first loop 100 inputs. With all its inputs, it runs long enough to show its plots."""
+    """Give the loop 100 inputs. With all its inputs, it runs long enough to show its plots."""
     assert "range(8000)" in loop
     return loop.replace("range(8000)", "range(100)")
