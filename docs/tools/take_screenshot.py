@@ -1,4 +1,4 @@
-"""Take the picture of README.md: JupyterLab in Chromium, while a loop cross-validates random forests.
+"""Take the picture of README.md: JupyterLab in Chromium, while a cell trains a network beside a parallel loop.
 
     python -m docs.tools.take_screenshot
 
@@ -20,28 +20,36 @@ from playwright.sync_api import Page
 
 from tests.browser.chromium import running_browser
 from tests.browser.lab import Lab, running_lab
-from tests.browser.notebook import cell_with, kernel_is_ready, run_cell
+from tests.browser.notebook import cell_with, kernel_is_ready, output_of, run_cell
 from tests.browser.sidebar import open_sidebar
 
 PICTURE = Path(__file__).resolve().parents[1] / "jupyterlab.png"
 CLUSTER = "laptop"
 SETUP = """\
 %load_ext rustray
-%rustray init"""
-DATA = """\
+%rustray init
 from sklearn.datasets import load_digits
 from sklearn.ensemble import RandomForestClassifier
-from sklearn.model_selection import cross_val_score
+from sklearn.model_selection import cross_val_score, train_test_split
+from sklearn.neural_network import MLPClassifier
 
 X, y = load_digits(return_X_y=True)
-sizes = range(1, 101)"""
+X_train, X_test, y_train, y_test = train_test_split(X / 16, y, random_state=0)"""
+TRAINING = """\
+%%remote -b --name network
+model = MLPClassifier((512, 512), learning_rate_init=2e-5)
+accuracies = []
+for epoch in range(5000):
+    model.partial_fit(X_train, y_train, classes=range(10))
+    accuracies.append(model.score(X_test, y_test))"""
+PEEK = "%rustray peek network epoch, accuracies[-1]"
 LOOP = """\
-%%remote --map
+%%remote --map -b --name forests
 scores = []
-for trees in sizes:
+for trees in range(1, 101):
     forest = RandomForestClassifier(trees, random_state=0)
     scores.append(cross_val_score(forest, X, y).mean())"""
-MOSTLY_DONE = re.compile(r"\b[6-9]\d of 100")
+WELL_BEGUN = re.compile(r"\b[3-9]\d of 100")
 
 SHOW_DASHBOARD = """async name => {
   const { commands, shell } = jupyterapp;
@@ -58,8 +66,8 @@ SHOW_DASHBOARD = """async name => {
 
 
 def start_loop(lab: Lab, page: Page) -> None:
-    """Run the notebook between the sidebar and the dashboard. Return when most of the loop is done."""
-    cells = [SETUP, DATA, LOOP]
+    """Run the notebook between the sidebar and the dashboard. Return when both cards have their plots."""
+    cells = [SETUP, TRAINING, PEEK, LOOP]
     kernel = {"name": "python3", "display_name": "Python 3", "language": "python"}
     notebook = new_notebook(cells=list(map(new_code_cell, cells)), metadata={"kernelspec": kernel})
     nbformat.write(notebook, lab.notebooks / "digits.ipynb")
@@ -67,19 +75,25 @@ def start_loop(lab: Lab, page: Page) -> None:
     kernel_is_ready(page)
     open_sidebar(page)
     page.evaluate(SHOW_DASHBOARD, CLUSTER)
-    for cell in cells:
-        run_cell(cell_with(page, cell.splitlines()[0]))
-    cell_with(page, "%%remote").get_by_text(MOSTLY_DONE).wait_for(timeout=300_000)
+    setup, training, peek, loop = (cell_with(page, cell.splitlines()[0]) for cell in cells)
+    for cell in setup, training, loop:
+        run_cell(cell)
+    loop.get_by_text(WELL_BEGUN).wait_for(timeout=300_000)
+    for cell in training, loop:
+        output_of(cell).locator("svg").first.wait_for()
+    run_cell(peek)
+    output_of(peek).get_by_text(", 0.").wait_for()
+    training.evaluate("cell => cell.scrollIntoView({ block: 'start' })")
 
 
 def main() -> None:
-    command = ["jupyter", "rustray", "start", "--name", CLUSTER, "--lab", "--"]
+    command = ["jupyter", "rustray", "start", "--name", CLUSTER, "--heads", "3", "--lab", "--"]
     with tempfile.TemporaryDirectory() as runtime, tempfile.TemporaryDirectory() as folder:
         os.environ.update(
             JUPYTER_RUNTIME_DIR=runtime, RUSTRAY_RUNTIME_DIR=runtime, RUSTRAY_DATA_DIR=f"{folder}/rustray"
         )
         with running_lab(Path(folder), command=command) as lab, running_browser() as browser:
-            page = browser.new_page(viewport={"width": 1680, "height": 860}, device_scale_factor=1.25)
+            page = browser.new_page(viewport={"width": 1680, "height": 940}, device_scale_factor=1.25)
             start_loop(lab, page)
             picture = Image.open(io.BytesIO(page.screenshot())).convert("RGB")
     # A palette needs a third of the space. Without `kmeans`, the grey areas get a tint.
