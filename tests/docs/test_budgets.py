@@ -20,6 +20,8 @@ BUDGETS = {
     "the manual": (words(*MANUAL), 30_000),
     "the internals": (words("docs/internals/*.md") - words(PATCHES), 7_000),
     "the patches": (words(PATCHES), 4_400),
+    "README": (words("README.md"), 900),
+    "CHANGELOG": (words("CHANGELOG.md"), 1_500),
     "ARCHITECTURE": (words("ARCHITECTURE.md"), 2_000),
     "CONTRIBUTING": (words("CONTRIBUTING.md"), 1_500),
     "SECURITY": (words("SECURITY.md"), 1_300),
