@@ -255,11 +255,15 @@ def is_in_memory(path: str) -> bool:
 
 
 @functools.cache
+def local_devices() -> frozenset[int]:
+    """Return file systems that never wait for a network. The set is empty on systems without /proc."""
+    return frozenset(mount.device for mount in _mounts() if mount.kind in ("ext4", "tmpfs", "xfs"))
+
+
+@functools.cache
 def devices_with_access_times() -> frozenset[int]:
     """Return the local file systems on which the first read after a change always sets the file's access time."""
-    mounts = _mounts()
-    local = {mount.device for mount in mounts if mount.kind in ("ext4", "tmpfs", "xfs")}
-    return frozenset(local - {mount.device for mount in mounts if mount.options & {"noatime", "ro"}})
+    return local_devices() - {mount.device for mount in _mounts() if mount.options & {"noatime", "ro"}}
 
 
 @contextlib.contextmanager

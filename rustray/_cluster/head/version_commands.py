@@ -250,13 +250,14 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
     for name in names:
         new = after.named(namespace, name)
         entries = []
+        aliases = new.aliases_by_number()
         for version in new.versions:
             if version.key:
                 is_missing = not version.store or durable.is_stranded(version, members)
                 if is_missing:
                     objects[version.key] = version.object
                 place = "" if is_missing or version.store == store else version.store
-                entries.append(_entry(version, place, after.aliases_of(namespace, name, version.number)))
+                entries.append(_entry(version, place, aliases.get(version.number, [])))
         old = [candidate for candidate in index.named(namespace, name).existing if candidate.key]
         numbers = {entry["number"] for entry in entries}
         load |= {
@@ -288,17 +289,17 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
 
 
 def _entry(version: ValueVersion, store: str, aliases: list[str]) -> DurableVersion:
-    return DurableVersion(
-        key=version.key,
-        store=store,
-        number=version.number,
-        time=version.time,
-        digest=version.digest,
-        size=version.size,
-        replicas=version.replicas,
-        info=version.info,
-        aliases=aliases,
-    )
+    return {
+        "key": version.key,
+        "store": store,
+        "number": version.number,
+        "time": version.time,
+        "digest": version.digest,
+        "size": version.size,
+        "replicas": version.replicas,
+        "info": version.info,
+        "aliases": aliases,
+    }
 
 
 def _add_report(state: ClusterState, store: str, records: Sequence[DurableRecord]) -> None:

@@ -184,10 +184,11 @@ class VersionQueries(HeadPart):
 
         def find() -> list[queries.VersionRow]:
             self._check_stores()
-            versions = self._state.versions.named(namespace, name).existing
+            record = self._state.versions.named(namespace, name)
+            aliases = record.aliases_by_number()
             return [
-                {**row, "aliases": self._state.versions.aliases_of(namespace, name, row["version"])}
-                for row in self._rows([(name, version) for version in versions], 0)
+                {**row, "aliases": aliases.get(row["version"], [])}
+                for row in self._rows([(name, version) for version in record.existing], 0)
             ]
 
         self._read(answer, find)

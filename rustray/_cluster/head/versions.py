@@ -13,6 +13,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from itertools import takewhile
+from operator import attrgetter
 from typing import Any, TypedDict
 
 from rustray._base.model.durable import DurableRecord, VersionInfo
@@ -122,6 +123,10 @@ class ValueVersion:
         return not self.ended if not at else self.commit <= at and not 0 < self.ended <= at
 
 
+_fields_of = attrgetter(*ValueVersion.__match_args__)
+"""Copies a version several times as quickly as `dataclasses.replace`. Each durable commit copies all of its name."""
+
+
 @dataclass(slots=True)
 class Name:
     """The versions of one name.
@@ -154,6 +159,13 @@ class Name:
     def origins(self) -> dict[str, int]:
         """Return the newest version that jobs of each namespace have stored."""
         return {origin: version.number for version in self.existing for origin in version.origins}
+
+    def aliases_by_number(self) -> dict[int, list[str]]:
+        """Return the present aliases of each version that has some."""
+        named: dict[int, list[str]] = {}
+        for alias, history in self.aliases.items():
+            named.setdefault(history[-1][1], []).append(alias)
+        return named
 
     def find(self, selector: Selector, at: int = 0) -> ValueVersion | None:
         """Return the selected version as of the commit `at`. With 0, return the present one."""
@@ -253,11 +265,6 @@ class VersionIndex:
             for version in record.versions
         }
 
-    def aliases_of(self, namespace: str, name: str, number: int) -> list[str]:
-        """Return the present aliases of a version."""
-        aliases = self.names[namespace, name].aliases
-        return [alias for alias, history in aliases.items() if history[-1][1] == number]
-
     # -- changes ---------------------------------------------------------------------------------------
 
     def check(self, change: Change) -> None:
@@ -323,7 +330,8 @@ class VersionIndex:
             key = namespace, name
             record = self.names.get(key) or Name(self.last_number(*key))
             aliases = {alias: list(history) for alias, history in record.aliases.items()}
-            copy.names[key] = replace(record, versions=list(map(replace, record.versions)), aliases=aliases)
+            versions = [ValueVersion(*_fields_of(version)) for version in record.versions]
+            copy.names[key] = replace(record, versions=versions, aliases=aliases)
             insort(copy._sorted, key)
             copy._forget(key)
         return copy
@@ -399,26 +407,19 @@ class VersionIndex:
         record = self._record(namespace, name)
         existed = record.find(None) is not None
         before = [version for version in record.existing if version.key]
-        unmatched = list(before)
+        unmatched = iter(before)
         aliases = dict[str, int]()
         numbers = set[int]()
         in_memory = [version.time for version in record.existing if not version.key]
         for entry in stored["entries"]:
             # A value that was stored again has a new key. It is a new version if this cluster has one in between.
-            same = [
-                position
-                for position, candidate in enumerate(unmatched)
-                if candidate.key == entry["key"]
-                or (
-                    (candidate.number, candidate.digest) == (entry["number"], entry["digest"])
-                    and not any(candidate.time < time < entry["time"] for time in in_memory)
-                )
-            ]
-            if same:
-                version = unmatched[same[0]]
-                unmatched = unmatched[same[0] + 1 :]
-            else:
-                unmatched = []  # all following entries must be newer than this one
+            for version in unmatched:
+                if version.key == entry["key"] or (
+                    (version.number, version.digest) == (entry["number"], entry["digest"])
+                    and not any(version.time < time < entry["time"] for time in in_memory)
+                ):
+                    break
+            else:  # `unmatched` is used up, because all following entries must be newer than this one
                 record.last = max(record.last + 1, entry["number"])
                 version = ValueVersion(
                     number=record.last,
@@ -445,9 +446,12 @@ class VersionIndex:
             version.replicas = entry["replicas"]
             version.info = entry["info"]
             numbers.add(version.number)
-            aliases |= dict.fromkeys(entry["aliases"], version.number)
+            for alias in entry["aliases"]:
+                aliases[alias] = version.number
+        named = record.aliases_by_number()
         for version in before:
-            aliases = dict.fromkeys(self.aliases_of(namespace, name, version.number), 0) | aliases
+            if version.number in named:
+                aliases = dict.fromkeys(named[version.number], 0) | aliases
             if version.number not in numbers:
                 version.ended = self.commit
         for alias, number in aliases.items():

@@ -28,6 +28,7 @@ from rustray._base.errors import (
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Write
 from rustray._base.model.ids import make_object_id
+from rustray._base.system.files import local_devices
 from rustray._base.wire.messages import node_head
 from rustray._base.wire.messages.directions import NodeToHead
 from rustray._cluster.node.named_objects import NamedObjects
@@ -35,7 +36,7 @@ from rustray._cluster.node.object_store import FileRange, StoreService
 from rustray._storage.durable import store_folder
 
 if TYPE_CHECKING:
-    from rustray._storage.durable.store import DurableStore, StagedValue
+    from rustray._storage.durable.store import DurableStore, IndexVersion, StagedValue
 
 log = logging.getLogger(__name__)
 
@@ -137,6 +138,9 @@ class DurableValues:
         self._index_thread = ThreadPoolExecutor(1, "rustray-durable-index")
         self._value_thread = ThreadPoolExecutor(1, "rustray-durable-values")
         self._last_write = 0
+        # The way through the thread costs half as much as a query. So on a local disk, which cannot hang, the event
+        # loop compares the index with the version that the head knows.
+        self._reported: IndexVersion | None = None
         self._loading: set[bytes] = set()
         self._numbers = itertools.count(1)
         self._retry: asyncio.TimerHandle | None = None
@@ -152,9 +156,16 @@ class DurableValues:
 
         def run() -> None:
             self._send(self._reporter.report())
-            self._in_loop(then)
+            self._in_loop(finish, None if self._reporter.problem else self._reporter.store.seen)
 
-        if self._is_gateway or self._reporter.has_no_store:
+        def finish(version: IndexVersion | None) -> None:
+            self._reported = version if version and version.device in local_devices() else None
+            then()
+
+        is_unchanged = (
+            self._reported and not self._reporter.problem and self._reporter.store.version() == self._reported
+        )
+        if self._is_gateway or is_unchanged or self._reporter.has_no_store:
             then()
         else:
             with contextlib.suppress(RuntimeError):  # the node shuts down

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from rustray._base.wire import disk_format
 from rustray._cluster.head import version_commands
-from rustray._storage.durable import store_folder
+from rustray._storage.durable import store, store_folder
 from rustray.errors import DurableStoreError
 from tests.unit.storage.durable.cluster import Cluster
 
@@ -57,6 +58,28 @@ def test_other_files_stay_and_own_files_are_private(tmp_path: Path) -> None:
     assert len(list(tmp_path.glob("store/files/*"))) == 2
 
 
+def test_only_a_changed_store_is_read_again(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    reader, writer = Cluster(folder), Cluster(folder, time=2.0)
+    reader.commit({"a": b"1"})
+    for value in b"2", b"3":
+        with monkeypatch.context() as unchanged:
+            unchanged.delattr(store, "SharedLock")
+            reader.refresh()
+        assert not reader.state.durable.problems
+        writer.commit({"a": value})
+        reader.refresh()
+        assert reader.get("a") == value
+
+
+@pytest.mark.parametrize("name", ["model", "größe", "caf\udce9"])
+def test_a_record_has_the_bytes_of_the_disk_format(folder: str, name: str) -> None:
+    Cluster(folder).commit({name: b"1"})
+    with contextlib.closing(sqlite3.connect(f"{folder}/index.sqlite")) as database:
+        ((data,),) = database.execute("SELECT data FROM records")
+    assert disk_format.encode(disk_format.decode(data)) == data
+    assert Cluster(folder).get(name) == b"1"
+
+
 def test_a_folder_of_the_user_with_the_same_name_is_not_changed(tmp_path: Path) -> None:
     (tmp_path / "notes").touch()
     assert "index.sqlite" in Cluster(str(tmp_path)).commit({"a": LARGE})["message"]
@@ -67,7 +90,7 @@ def test_a_store_of_format_1_stays_readable_for_both_versions(
     folder: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as earlier:
-        earlier.setattr("rustray._base.wire.disk_format.encode", marshal.dumps)
+        earlier.setattr(store, "_pack", lambda record, _format: marshal.dumps(record))
         Cluster(folder).commit({"a": b"1"})
     with contextlib.closing(sqlite3.connect(f"{folder}/index.sqlite")) as database:
         database.execute("PRAGMA user_version = 1")
