@@ -263,6 +263,13 @@ def test_options_apply_to_each_element(tmp_path: Path) -> None:
     ]
 
 
+def test_a_map_over_a_huge_range_begins() -> None:
+    results = rustray.map(abs, range(10**12), block=False)
+    value, result = next(results.as_completed())
+    assert result == value
+    results.cancel()
+
+
 def test_an_iterator_is_read_as_needed(tmp_path: Path) -> None:
     gate, count = Gate(tmp_path / "gate"), itertools.count()
     results = rustray.map(lambda x: gate.wait(), (next(count) for _ in itertools.count()), block=False)

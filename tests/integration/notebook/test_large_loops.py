@@ -189,3 +189,23 @@ writer = Writer()
 """)
     assert not notebook.run("%%remote --map\nfor i in range(60):\n    writer.write(compute(i))").error
     assert notebook.run("len(writer.counts), max(writer.counts) < 25").value == "(60, True)"
+
+
+@pytest.mark.parametrize(
+    ("line", "induction"),
+    [
+        ("for i in range(10**12)", ""),
+        ("for i in range(10**30)", ""),
+        ("for i in range(10**12)", "n += 1"),
+        ("for _, i in enumerate(range(10**12))", ""),
+        ("for _, i in zip(range(10**12), range(10**12))", ""),
+        ("for i in reversed(range(-(10**12), 1))", ""),
+        ("for i in trange(10**12)", ""),
+    ],
+)
+def test_a_loop_over_a_huge_range_begins(notebook: Notebook, line: str, induction: str) -> None:
+    notebook.run("from tqdm import trange\ndef work(i):\n    raise LookupError('has begun')")
+    shown = notebook.run(
+        f"%%remote --map\nout, n = [], 0\n{line}:\n    {induction}\n    out.append(work(i + n))"
+    )
+    assert "has begun" in str(shown.error)

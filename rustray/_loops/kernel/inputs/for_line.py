@@ -191,7 +191,7 @@ class Evaluator:
         if wrapper is Wrapper.RANGE_BAR:
             description = self._description(call.keywords)
             numbers = range(*map(self._run, call.args))
-            return Source(numbers, len(numbers), description=description)
+            return replace(self._of_value(call, target, numbers), description=description)
         if wrapper is Wrapper.BAR:
             source = self.evaluate(first, target)
             description = self._description(call.keywords, positional=rest) or source.description
@@ -227,7 +227,7 @@ class Evaluator:
             length = value.total if source.length is None else source.length
             return replace(source, length=length, bars=(value, *source.bars))
         if isinstance(value, range):
-            return Source(value, len(value))
+            return Source(value, length_of(value), is_stored=is_stored(value))
         described = describe_iterable(value)
         is_fixed = described.is_fixed or type(value) in _COMBINATORIC
         runs_code = not (is_fixed or is_stored(value))
