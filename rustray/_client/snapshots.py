@@ -34,7 +34,7 @@ from rustray._integrations.logging import LoggerSettings, read_loggers, use_logg
 from rustray._integrations.random_numbers import Seed, start_stream, take_seed
 from rustray._integrations.settings.cell_settings import with_own_changes
 from rustray._pickling import Packed, copies, snapshot
-from rustray._pickling.changes import NarrowWatch, Watch
+from rustray._pickling.changes import LOCAL_MODULE, NarrowWatch, Watch
 from rustray._pickling.copies import Copy
 from rustray._pickling.hooks import OnArrival
 from rustray._pickling.local_modules import baseline
@@ -193,14 +193,23 @@ class Snapshots:
 
     def _on_hashed(self, name: str, seconds: float) -> None:
         # Calls with small variables may also add up to a second, but the advice would not help them.
-        if seconds > 1e-4 and self._seconds[name] < NOTABLE_S:
-            self._seconds[name] += seconds
-            if self._seconds[name] >= NOTABLE_S:
-                advise(
-                    f"`{name}` can change in place, so each call of .remote() reads all of it. This has taken "
-                    f"{self._seconds[name]:.1f} s so far. Use rustray.map. Or, if the tasks only read the value, write "
-                    "`shared = rustray.per_worker(rustray.get, rustray.put(value))`, and use `shared()` in the task."
-                )
+        if seconds <= (1e-3 if name == LOCAL_MODULE else 1e-4) or self._seconds[name] >= NOTABLE_S:
+            return
+        self._seconds[name] += seconds
+        if self._seconds[name] < NOTABLE_S:
+            return
+        subject = f"`{name}`"
+        remedy = (
+            "if the tasks only read the value, write `shared = rustray.per_worker(rustray.get, rustray.put(value))`, "
+            "and use `shared()` in the task"
+        )
+        if name == LOCAL_MODULE:
+            subject = "A local package"
+            remedy = "if you do not edit the package, install it with pip, without -e"
+        advise(
+            f"{subject} can change in place, so each call of .remote() reads all of it. This has taken "
+            f"{self._seconds[name]:.1f} s so far. Use rustray.map. Or, {remedy}."
+        )
 
     def addition(self, definitions: Collection[object]) -> PackedSnapshot:
         """Return the snapshot for definitions of local modules that a pickle contains only by their names."""

@@ -62,6 +62,7 @@ _PLAIN = frozenset(
 )
 """The classes of libraries whose instances do not change themselves when they are read."""
 MANY_ITEMS = 10_000
+LOCAL_MODULE = "a local module"
 
 
 def is_large_container(value: Any) -> TypeGuard[Collection[Any]]:
@@ -245,7 +246,7 @@ class Watch:
         Ignore the variables that have no value. Code may load one, as after `if model is None:`. Also ignore the local
         modules, which have a `local_modules.settings_watch.SettingsWatch`.
     on_hashed
-        Is called with the name of a variable, and the seconds that its comparison has taken.
+        Is called with the name of a variable or `LOCAL_MODULE`, and the seconds that its comparison has taken.
 
     Attributes
     ----------
@@ -388,8 +389,11 @@ class Watch:
             return "an imported module"
         if self._clearings is not None and self._clearings != baseline.clearings:
             return "the cache of a function"
-        if self.scope is not None and not all(map(operator.is_, self._revisions, self.scope.revisions())):
-            return "a local module"
+        if self.scope is not None:
+            began = perf_counter()
+            if not all(map(operator.is_, self._revisions, self.scope.revisions())):
+                return LOCAL_MODULE
+            self._on_hashed(LOCAL_MODULE, perf_counter() - began)
         return self._change_in_place() if self._mutable or self._flat else None
 
     def _change_in_place(self) -> str | None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import importlib
+import itertools
 import os
 import pickle
 import sys
@@ -13,6 +15,7 @@ from textwrap import dedent
 import pytest
 
 import rustray
+from rustray._client import session
 from rustray.errors import RustRayError, SerializationError
 from tests.support import local_modules, run_program, ticks
 from tests.support.local_modules import Load, everywhere, module_numbers
@@ -262,6 +265,18 @@ def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
     module.table.data[-1] = 7
     assert rustray.get(task.remote())[0] == 7
     assert sum(".table` can change in place" in str(warning.message) for warning in recwarn) == 1
+
+
+def test_a_large_local_package_gets_a_hint(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session.current().code, "_seconds", collections.defaultdict(float))
+    # The hint needs a millisecond for each call. So the clock of the comparison jumps by a second.
+    monkeypatch.setattr("rustray._pickling.changes.perf_counter", itertools.count().__next__)
+    chain = "\n".join(f"def f{number + 1}(): return f{number}" for number in range(1000))
+    module = load(f"def f0(): pass\n{chain}\ndef run(): return f1000().__name__")
+    task = rustray.remote(module.run)
+    with pytest.warns(Warning, match="can change in place") as hints:
+        assert rustray.get([task.remote() for _ in range(3)]) == ["f999"] * 3
+    assert sum("A local package" in str(hint.message) for hint in hints) == 1
 
 
 @pytest.mark.parametrize(
