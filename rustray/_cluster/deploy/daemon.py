@@ -36,7 +36,7 @@ TICK_S = 0.1
 IDLE_TICK_S = 1.0
 GC_THRESHOLDS = (50_000, 20, 50)
 """With Python's default of 700 objects, the garbage collector takes 6 to 15 % of the scheduler's time for 1,000 nodes.
-The scheduler's data has almost no cycles. See `benchmarks/scale.py`."""
+The scheduler's data has almost no cycles."""
 LOG_BYTES = 16 << 20  # The maximum size of a log. One older file of the same size is kept.
 CANCEL_ROUNDS = 3
 """How often all asyncio tasks are cancelled at the end, because a cancelled task can start new ones."""

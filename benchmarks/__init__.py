@@ -1,0 +1,1 @@
+"""Measures each interface of RustRay beside its rivals. README.md explains the method."""

@@ -1,0 +1,142 @@
+"""Plain loops below `%%remote --map`, in a Jupyter kernel. For the rivals, each loop is rewritten by hand.
+
+`Pool` is forked in the cell, so it inherits all variables. joblib gets one share of the inputs for each worker.
+"""
+
+from __future__ import annotations
+
+import textwrap
+
+from benchmarks.model import OURS, Group, Row, Side
+from benchmarks.rows.calls import COMMON
+from benchmarks.rows.cells import START_NOTEBOOK
+
+HELPERS = '''
+import math, pathlib
+import joblib, pandas as pd, sklearn.datasets, sklearn.ensemble, sklearn.model_selection
+
+def in_shares(function, inputs):
+    """Call the function once in each worker of joblib, with a share of the inputs."""
+    return joblib.Parallel(WORKERS)(joblib.delayed(function)(inputs[first::WORKERS]) for first in range(WORKERS))
+'''
+ORDERED = "The kernel writes each result, in the order of the loop."
+EXECUTIONS = "Each execution of the inner loop is a run that can be resumed."
+
+
+def _rivals(loop: str, pool: str, joblib: str) -> dict[str, Side]:
+    rivals = {"Pool": Side(f"with forked_pool() as pool:\n    {pool}"), "plain": Side(loop)}
+    return rivals | {"joblib": Side(joblib)} if joblib else rivals
+
+
+def _appending(key: str, title: str, size: int, setup: str, reason: str, *, with_joblib: bool = True) -> Row:
+    """Return the row of a loop that collects `work(item)` for all `items`. `setup` defines both names."""
+    loop = "result = []\nfor item in items:\n    result.append(work(item))"
+    joblib = "result = sum(in_shares(lambda share: list(map(work, share)), items), [])" if with_joblib else ""
+    rivals = _rivals(loop, "result = pool.map(work, items)", joblib)
+    return Row(key, title, size, Side(f"%%remote --map\n{loop}"), rivals, setup, reason=reason)
+
+
+def _nest(key: str, title: str, size: int, setup: str) -> Row:
+    loop = textwrap.dedent("""\
+        result = []
+        for count in counts:
+            errors = []
+            for trial in range(trials):
+                errors.append(median_error(count, trial))
+            result.append(np.mean(errors))""")
+    setup += textwrap.dedent("""
+        def median_error(count, trial):
+            return abs(np.median(np.random.default_rng(trial).normal(size=count)))""")
+    pool = "result = [np.mean(pool.starmap(median_error, [(n, t) for t in range(trials)])) for n in counts]"
+    ours = Side(f"%%remote --map trial\n{loop}")
+    return Row(key, title, size, ours, _rivals(loop, pool, joblib=""), setup, reason=EXECUTIONS)
+
+
+_SUM = "result = np.zeros((500, 500))\nfor seed in range(size):\n    result += exposure(seed)"
+_RECORDS = _appending(
+    "loop_records",
+    "a loop reads {size} records",
+    100_000,
+    """
+    records = {f"id {i}": {"age": i % 90, "income": i / 7, "tags": ["a", str(i)]} for i in range(size)}
+    items = range(90)
+
+    def work(age):
+        return sum(record["income"] for record in records.values() if record["age"] >= age)""",
+    "Each worker loads the records, and checks that they stay unchanged. `Pool` inherits them.",
+    with_joblib=False,
+)
+ROWS = [
+    _appending(
+        "loop_forests",
+        "a loop cross-validates {size} forests",
+        6,
+        """
+        X, y = sklearn.datasets.load_digits(return_X_y=True)
+        items = range(size)
+
+        def work(seed):
+            forest = sklearn.ensemble.RandomForestClassifier(30, max_depth=10, random_state=seed)
+            return sklearn.model_selection.cross_val_score(forest, X, y).mean()""",
+        ORDERED,
+    ),
+    _appending(
+        "loop_files",
+        "a loop summarizes {size} CSV files",
+        50,
+        """
+        table = pd.DataFrame(np.random.default_rng(0).random((70_000, 3)).round(4), columns=list("xyz"))
+        text = table.assign(day=table.index // 1000).to_csv(index=False)
+        items = [pathlib.Path(f"station_{number}.csv") for number in range(size)]
+        for path in items:
+            path.write_text(text)
+
+        def work(path):
+            return pd.read_csv(path).groupby("day").x.max().mean()""",
+        "Workers record which files each iteration uses.",
+    ),
+    # Workers would keep unchanged records from the last round.
+    _RECORDS._replace(ours=_RECORDS.ours._replace(before="records['id 0']['tags'].append('b')")),
+    _appending(
+        "loop_tiny",
+        "a loop of {size} tiny iterations",
+        30_000,
+        """
+        items = range(size)
+
+        def work(x):
+            for _ in range(200):
+                x = math.sin(x) + 0.5
+            return x""",
+        ORDERED,
+    ),
+    Row(
+        "loop_arrays",
+        "a loop adds {size} images",
+        200,
+        Side(f"%%remote --map\n{_SUM}"),
+        _rivals(
+            _SUM,
+            "result = sum(pool.map(add_up, [range(first, size, WORKERS) for first in range(WORKERS)]))",
+            "result = sum(in_shares(add_up, range(size)))",
+        ),
+        setup="""
+        def exposure(seed):
+            return np.random.default_rng(seed).normal(5, 1, (500, 500))
+
+        def add_up(seeds):
+            return sum(map(exposure, seeds))""",
+        checksum="result.sum()",
+        reason=ORDERED,
+    ),
+    _nest(
+        "named_loop_small", "`--map trial`, {size} times 4 trials", 20, "counts, trials = [1000] * size, 4"
+    ),
+    _nest(
+        "named_loop_large",
+        "`--map trial`, 3 times {size} trials",
+        30,
+        "counts, trials = [20_000, 200_000, 2_000_000], size",
+    ),
+]
+GROUP = Group(ROWS, {OURS: START_NOTEBOOK}, COMMON + HELPERS, is_notebook=True)
