@@ -12,8 +12,8 @@ from types import FunctionType
 from typing import Any
 
 from rustray._cells.code.cell_source import CellCode
-from rustray._cells.code.definitions import definitions_of
 from rustray._cells.variables.sharing import with_globals
+from rustray._pickling.definitions import definitions_of
 
 _PASSES_ITEMS = frozenset({"filter", "iter", "list", "map", "product", "tqdm", "tuple"})
 _USES_POSITIONS = frozenset({"enumerate", "fromiter", "join", "zip"})

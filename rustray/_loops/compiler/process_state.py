@@ -7,10 +7,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import FunctionType
 from typing import Any
 
-from rustray._cells.code.definitions import definitions_of
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.syntax import called_name, calls_in
 from rustray._maps.loops.rules import Rule
+from rustray._pickling.definitions import definitions_of
 from rustray._pickling.global_names import code_names
 from rustray._pickling.setup_values import reduce_setup_value
 
