@@ -7,7 +7,7 @@ import threading
 import time
 import uuid
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple, TypeVar
 
 from rustray._api.core import wait
@@ -15,7 +15,6 @@ from rustray._base.errors import OptionError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.model.option_checks import type_text
 from rustray._base.text import pace_left, rate_text, short_duration, time_left
-from rustray._base.wire.messages.queries import ExpectedRunTimes
 from rustray._client.objects import ObjectRef, error_of, is_ready, task_of
 from rustray._client.session import Session, current
 from rustray._console import bars, cells, output
@@ -153,14 +152,10 @@ def bar(
     )
 
 
-ASK_EVERY_S = 2.0
 GAP_S = 2.0
 """A worker still counts for the pace during a pause of this length between two tasks."""
 PACE_AFTER = 3
 """Number of tasks that must have ended before an estimate uses their pace."""
-
-RunTimes = dict[bytes, float]
-"""Mean run time in seconds by scheduling class."""
 
 
 class Count(NamedTuple):
@@ -246,25 +241,6 @@ class TaskCounter:
             running = sum(runner.run_s(task) is not None for task, runner in sent.items())
         done = self._total - len(pending) - self._failed - self._cancelled
         return Count(self._total, done, self._failed, running, self._cancelled)
-
-
-class RunTimeQuery:
-    """Requests mean run times from the head at most every two seconds, without waiting for the answer."""
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self._asked = float("-inf")
-        self._keys: frozenset[bytes] = frozenset()
-        self._known: dict[bytes, float] = {}
-
-    def get(self, now: float, keys: Collection[bytes]) -> RunTimes:
-        """Return the run times that have arrived. If the last request is old, request the run times of `keys`."""
-        has_new = not self._keys.issuperset(keys)
-        if keys and (has_new or now - self._asked >= ASK_EVERY_S):
-            self._asked = now
-            self._keys = frozenset(keys)
-            self._session.requests.query_soon(ExpectedRunTimes(list(keys)), self._known.update)
-        return self._known
 
 
 # `BarDisplay` shows a progress bar in a notebook's cell, in a terminal, or where the running task was submitted.

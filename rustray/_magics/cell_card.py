@@ -11,7 +11,7 @@ from rustray._api import core
 from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.model.runs import RunUsage
-from rustray._base.text import clock, short_duration, time_left
+from rustray._base.text import clock, short_duration
 from rustray._base.text.usage import usage_lines
 from rustray._cells.code.once import note_once
 from rustray._cells.kernel.background import background_names
@@ -152,12 +152,9 @@ class CellCard(MapCard):
         if not report.running:
             return f"waiting for a worker for {duration}"
         running = report.running[0]
-        parts = [f"running for {duration}"]
-        if report.expected_s is not None:
-            parts.append(time_left(report.expected_s - running.seconds))
         if running.line and running.seconds > LONG_CELL_S:
-            parts.append(f"at {running.line}")
-        return ", ".join(filter(None, parts))
+            return f"running for {duration}, at {running.line}"
+        return f"running for {duration}"
 
     def _ending(self) -> str:
         state = self.state

@@ -298,12 +298,3 @@ class FunctionEstimates(HeadPart):
             for function in latest[:FUNCTIONS_SHOWN]
             if (estimate := self.estimate(specs[function])) is not None
         ]
-
-    def expected(self, keys: Iterable[bytes]) -> dict[bytes, float]:
-        """Return the mean run time in seconds of each of these classes whose function has run before."""
-        estimates = {key: self.estimate(self._classes.spec_of(key)) for key in keys}
-        return {
-            key: estimate.run_s
-            for key, estimate in estimates.items()
-            if estimate is not None and estimate.run_s is not None
-        }

@@ -123,9 +123,6 @@ RUNS = [RunningElement(0, 5.0, "fit.py:3")]
     [
         (card(running=RUNS), "running for 12 s"),
         (card(), "waiting for a worker for 12 s"),
-        (card(running=RUNS, expected_s=17.3), "running for 12 s, about 12 s left"),
-        (card(running=RUNS, expected_s=4.0), "running for 12 s"),
-        (card(running=RUNS, expected_s=5.04), "running for 12 s"),
         (card(running=[RunningElement(0, 11.0, "fit.py:3")]), "running for 12 s, at fit.py:3"),
         (card(Status.DONE), "done after 12 s"),
         (card(Status.DONE, "no"), "failed after 12 s: ValueError: no"),

@@ -84,14 +84,6 @@ def test_reports_of_all_nodes_count(bench: Bench, stepped: list[Any]) -> None:
     assert stepped[-1].predicted == 3.0
 
 
-def test_the_run_times_of_classes_that_have_run(bench: Bench) -> None:
-    bench.send(AddClass(KEY, SPEC, 1, DRIVER))
-    bench.send(AddClass(OTHER_KEY, {**SPEC, "function": b"g" * 16}, 1, DRIVER))
-    assert bench.head.run_times.expected([KEY]) == {}
-    bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
-    assert bench.head.run_times.expected([KEY, OTHER_KEY, b"unknown"]) == {KEY: 3.0}
-
-
 def estimate(bench: Bench) -> Estimate:
     """The estimate for the function KEY."""
     found = bench.head.run_times.estimate({"function": KEY})
