@@ -104,25 +104,10 @@ class FailureGroups:
     def __len__(self) -> int:
         return len(self._groups)
 
-    def brief(self, name_of: Callable[[int], str]) -> str:
-        """Return one line such as "ValueError for n=3, n=4; KeyError for n=9"."""
-        parts = []
-        groups = self._in_order()
-        for kind, lines in groups[:MAX_GROUPS]:
-            names = ", ".join(map(name_of, sorted(lines)[:MAX_NAMED]))
-            more = f" and {len(lines) - MAX_NAMED:,} more" if len(lines) > MAX_NAMED else ""
-            parts.append(f"{kind.type} for {names}{more}")
-        if others := sum(len(lines) for _kind, lines in groups[MAX_GROUPS:]):
-            parts.append(f"other errors for {others:,} more")
-        return "; ".join(parts)
-
-    def _in_order(self) -> list[tuple[ErrorKind, dict[int, str]]]:
-        return sorted(self._groups.items(), key=lambda group: min(group[1]))
-
     def rows(self, name_of: Callable[[int], str]) -> list[CardLine]:
         """Return the inputs with their errors. Inputs with the same message share a row."""
         rows = []
-        groups = self._in_order()
+        groups = sorted(self._groups.items(), key=lambda group: min(group[1]))
         for kind, lines in groups[:MAX_GROUPS]:
             named = sorted(lines)[:MAX_NAMED]
             more = f"and {len(lines) - len(named):,} more" if len(lines) > len(named) else ""

@@ -137,6 +137,7 @@ def error_details(state: MapState) -> list[str]:
 
     The log of a batch runner has only the first state of the card. So there the error still names the failures.
     """
-    if not state.card_cell or state.card_cell != running_cell():
+    has_card = state.card_cell and state.card_cell == running_cell()
+    if not has_card or (state.errors and not is_interactive()):
         return details(state)
-    return [f"  {state.failures.brief(state.name_of)}"] if state.errors and not is_interactive() else []
+    return []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -29,7 +30,7 @@ def batch(notebook: Notebook) -> Iterator[Notebook]:
 
 
 def test_the_log_of_a_batch_runner_names_the_failures(batch: Notebook) -> None:
-    assert "ZeroDivisionError for n=1; KeyError for n=3" in batch.run(FAILING.format("")).error
+    assert re.search(r"n=1 +ZeroDivisionError.*\n +n=3 +KeyError", batch.run(FAILING.format("")).error)
 
 
 def test_the_card_has_each_error_and_the_traceback_only_the_first(notebook: Notebook) -> None:
