@@ -71,16 +71,12 @@ def progress(refs: Refs, *, desc: str = "", block: bool = True) -> Refs:
     return refs
 
 
-def _refs(refs: object) -> list[ObjectRef]:
-    if isinstance(refs, ObjectRef):
-        return [refs]
-    several = isinstance(refs, Iterable) and not isinstance(refs, str)
-    unique: dict[ObjectRef, None] = {}
-    for ref in refs if several else (refs,):  # type: ignore[attr-defined]
+def _refs(given: object) -> list[ObjectRef]:
+    refs = list(given) if isinstance(given, Iterable) and not isinstance(given, str | ObjectRef) else [given]
+    for ref in refs:
         if not isinstance(ref, ObjectRef):
             raise OptionError(f"progress() takes an ObjectRef or a list of ObjectRefs, not {type_text(ref)}.")
-        unique[ref] = None
-    return list(unique)
+    return list(dict.fromkeys(refs))
 
 
 class _ProgressDisplay:

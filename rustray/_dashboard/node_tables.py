@@ -131,6 +131,7 @@ class Measure(NamedTuple):
     key: str
     label: str
     cell: Callable[[NodeSample], tuple[str, str]]
+    hint: str = ""
     is_on_engines: bool = True
 
 
@@ -170,12 +171,11 @@ def _tasks_cell(sample: NodeSample) -> tuple[str, str]:
 MEASURES = (
     Measure("cpu", "CPU", _cpu_cell),
     Measure("memory", "Memory", _memory_cell),
-    Measure("gpus", "GPUs", _gpu_cell),
-    Measure("disk", "Disk", _disk_cell, is_on_engines=False),
-    Measure("workers", "Workers", _workers_cell),
-    Measure("tasks", "Tasks", _tasks_cell, is_on_engines=False),
+    Measure("gpus", "GPUs", _gpu_cell, "busy"),
+    Measure("disk", "Disk", _disk_cell, "free to spill", is_on_engines=False),
+    Measure("workers", "Workers", _workers_cell, "busy"),
+    Measure("tasks", "Tasks", _tasks_cell, "finished", is_on_engines=False),
 )
-HINTS = {"gpus": "busy", "disk": "free to spill", "workers": "busy", "tasks": "finished"}
 
 
 def nodes_table(answers: Answers, now: float) -> PanelTable:
@@ -185,7 +185,6 @@ def nodes_table(answers: Answers, now: float) -> PanelTable:
     measures = [measure for measure in MEASURES if measure.is_on_engines or not health.engine]
     if not any(node.sample and node.sample["gpus"] for node in nodes):
         measures = [measure for measure in measures if measure.key != "gpus"]
-    hints = HINTS | SCOPES[health.engine]
     cells: dict[str, Sequence[object]] = {}
     for measure in MEASURES:
         texts = (measure.cell(node.sample) if node.sample else (UNKNOWN, "") for node in nodes)
@@ -195,7 +194,10 @@ def nodes_table(answers: Answers, now: float) -> PanelTable:
     return {
         "headings": columns(
             ("key", "label", "hint"),
-            ((measure.key, measure.label, hints[measure.key]) for measure in measures),
+            (
+                (measure.key, measure.label, measure.hint or SCOPES[health.engine][measure.key])
+                for measure in measures
+            ),
         ),
         "nodes": {
             "name": [node.name for node in nodes],

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from typing import TYPE_CHECKING
 
 from rustray._base.errors import OptionError
 from rustray._cells.cell_input import CellInput
 from rustray._cells.kernel.cell import cell_id, content_hash
 from rustray._cells.options import RemoteOptions
-from rustray._maps import progress
 from rustray._maps.driver.options import MapOptions
-from rustray._maps.saved.interface import CachedCell, HitNote
-from rustray._maps.state import MapState
+from rustray._maps.saved.interface import CachedCell
 from rustray._values.random_states import state_hashes
 
 if TYPE_CHECKING:
@@ -37,19 +34,3 @@ def prepare(shell: InteractiveShell, cell: CellInput, name: str | None) -> Cache
     # The name is not a part of the key. It only finds the last run, to explain a miss.
     name = name or cell_id(shell) or f"cell {content_hash(cell).hex()[:8]}"
     return CachedCell(name, state_hashes(cell.random_states))
-
-
-class CacheNotes:
-    """Prints the notes of a blocking cell, each once. Such a cell may have no card."""
-
-    def __init__(self, state: MapState) -> None:
-        self._state = state
-        self._printed: set[str] = set()
-
-    def print_new(self) -> None:
-        for sentence in progress.sentences(self._state):
-            if sentence not in self._printed:
-                self._printed.add(sentence)
-                # Jupyter shows standard error on red, and a hit is not a warning.
-                stream = sys.stdout if isinstance(sentence, HitNote) else sys.stderr
-                print(f"rustray: {sentence}", file=stream, flush=True)

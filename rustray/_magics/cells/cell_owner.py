@@ -23,11 +23,11 @@ from rustray._client.objects import ObjectRef
 from rustray._client.session import Session
 from rustray._console.cells import CellOutput
 from rustray._magics.cell_card import CellCard
-from rustray._magics.cells import cached_cell
 from rustray._maps import progress
 from rustray._maps.driver.spec import OwnerSite
 from rustray._maps.kinds import CellResults
 from rustray._maps.records import Chunk, MapRequest, Ranks, Report, Status
+from rustray._maps.saved.interface import HitNote
 from rustray._maps.state import MapState
 from rustray._values.encoding import Item
 
@@ -60,7 +60,8 @@ class CellOwner(map_owner.ServerOwner):
         self._query: ObjectRef[Report] | None = None
         self._progress = Report()
         self._interrupt = b""
-        self._cache_notes = cached_cell.CacheNotes(card.state) if is_cached and self._block else None
+        self._prints_notes = is_cached and self._block
+        self._printed: set[str] = set()
         self._client.cards.add(card)
 
     def site(self) -> OwnerSite:
@@ -72,8 +73,13 @@ class CellOwner(map_owner.ServerOwner):
         return self
 
     def print_cache_notes(self) -> None:
-        if self._cache_notes is not None:
-            self._cache_notes.print_new()
+        """Print each note of a blocking cell once. Such a cell may have no card."""
+        for sentence in progress.sentences(self._state) if self._prints_notes else ():
+            if sentence not in self._printed:
+                self._printed.add(sentence)
+                # Jupyter shows standard error on red, and a hit is not a warning.
+                stream = sys.stdout if isinstance(sentence, HitNote) else sys.stderr
+                print(f"rustray: {sentence}", file=stream, flush=True)
 
     def add(self, chunk: Chunk) -> None:
         self.print_cache_notes()  # the reason for a miss appears before the cell runs

@@ -306,10 +306,6 @@ def _load_parts(id: str, store: RunStore) -> list[LoadedRun]:
     return [load_run(part) for part in read_all(saved.parts or [saved.folder])] if saved else []
 
 
-def load_in_store(stored: StoredRun, _store: RunStore) -> LoadedRun:
-    return load_run(stored)
-
-
 def _returned_variables(results: CellResults[Item | bytes]) -> dict[str, Any]:
     """Their functions see only these variables, because the notebook's other variables were not saved."""
     returned = Returned.of(_value_of(results.returned))

@@ -13,12 +13,13 @@ from rustray._base.text.table import MAX_SHOWN_ROWS, Column, Table
 from rustray._cells.map_owner import saved_runs_of
 from rustray._cells.nests.saved import saved_runs
 from rustray._client.notebook_identity import notebook_id
-from rustray._client.session import current_or_none
+from rustray._client.session import current, is_connected
 from rustray._console.bars import laid_out
 from rustray._dashboard.run_views import RunView, dot, summary
 from rustray._magics.commands import ssh
 from rustray._magics.commands.run_list import RunList, has_name
 from rustray._maps.saved import results
+from rustray._storage.durable.access import in_local_store
 from rustray._storage.durable.runs import RunStore
 
 COMMAND = "%rustray runs"
@@ -84,10 +85,7 @@ def clear_runs(listing: RunList, name: str, command: str) -> str:
 
 def cache(action: str, names: Sequence[str]) -> Table:
     """`%rustray cache`. With `ssh://`, the cache of a notebook is on the server, beside its runs."""
-    session = current_or_none()
-    if session is None or session.ended is not None:
-        return results.command(action, names)
-    return results.command(action, names, saved_runs_of(session))
+    return results.command(action, names, saved_runs_of(current()) if is_connected() else in_local_store)
 
 
 def _usage(store: RunStore) -> str:

@@ -12,10 +12,12 @@ from rustray._cells.kernel.named_cells import CELLS, named_cells
 from rustray._cells.map_owner import saved_runs_of
 from rustray._client.notebook_identity import notebook_id
 from rustray._client.session import Session
-from rustray._magics.commands.run_list import all_elements, ended_elements, load_in_store
+from rustray._magics.commands.run_list import all_elements, ended_elements
 from rustray._maps.loops.kind import LoopKind
 from rustray._maps.results import MapResults
+from rustray._maps.saved.owner import load_run
 from rustray._maps.state import MapState
+from rustray._storage.durable.access import in_store
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
 
 WHAT_IS_KEPT = "A successful run keeps all its values only with --resume or resume=True"
@@ -55,7 +57,7 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
             f"%rustray get: {name} is a named loop, so only its cell can use its values. Run that cell again "
             f"with --resume, or read them with rustray.runs({name!r})[0].to_pandas()."
         )
-    loaded = access(partial(load_in_store, stored))
+    loaded = in_store(access, load_run, stored)
     state = ended_elements(loaded)
     state.set_run_id(run.id)
     if not state.done:

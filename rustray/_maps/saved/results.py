@@ -11,6 +11,7 @@ from rustray._base.text.command_line import Parser
 from rustray._base.text.table import Column, Table
 from rustray._maps.saved import manifests
 from rustray._storage.durable import store_folder
+from rustray._storage.durable.access import StoreAccess, in_local_store
 from rustray._storage.durable.results import ResultTable
 from rustray._storage.durable.runs import VALUES, RunStore, read_all
 
@@ -22,15 +23,9 @@ def add_command(parser: Parser, run: Callable[..., object]) -> None:
     cache.add_argument("names", nargs="*", default=(), metavar="FUNCTION", help="default: all functions")
 
 
-def command(
-    action: str, names: Sequence[str], access: Callable[[Callable[[RunStore], Any]], Any] | None = None
-) -> Table:
-    """List or clear the cache. `access` calls a function on the machine that has it, if that is not this machine."""
-    carry_out = partial(_list_or_clear, action, names)
-    if access is None:
-        rows = carry_out(RunStore.here())
-    else:
-        rows = access(carry_out)
+def command(action: str, names: Sequence[str], access: StoreAccess = in_local_store) -> Table:
+    """List or clear the cache. `access` calls a function on the machine that has it."""
+    rows = access(partial(_list_or_clear, action, names))
     if action == "clear":
         return Table([], {}, f"Removed {counted(sum(row['entries'] for row in rows), 'result')}.")
     columns = {
