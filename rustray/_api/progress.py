@@ -8,7 +8,7 @@ import time
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from rustray._api.core import wait
 from rustray._base.errors import OptionError
@@ -72,7 +72,9 @@ def progress(refs: Refs, *, desc: str = "", block: bool = True) -> Refs:
 
 
 def _refs(given: object) -> list[ObjectRef]:
-    refs = list(given) if isinstance(given, Iterable) and not isinstance(given, str | ObjectRef) else [given]
+    refs: list[Any] = (
+        list(given) if isinstance(given, Iterable) and not isinstance(given, str | ObjectRef) else [given]
+    )
     for ref in refs:
         if not isinstance(ref, ObjectRef):
             raise OptionError(f"progress() takes an ObjectRef or a list of ObjectRefs, not {type_text(ref)}.")
