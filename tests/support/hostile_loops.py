@@ -16,11 +16,14 @@ import random
 import sys
 import tempfile
 import textwrap
+from collections.abc import Callable
+from typing import Any
 
 from rustray._base.errors import OptionError
 from rustray._loops.advice import earlier_iteration
 from rustray._loops.kernel.writes.replay import IN_TRY
 from tests.support import changing_values, hidden_changes
+from tests.support.loop_shapes import PRELUDE
 from tests.support.loops import assert_equal_variables, described
 from tests.support.loops_in_process import LocalNotebook
 
@@ -472,6 +475,39 @@ def outcome_in_function(seed: int, options: str = "") -> str:
         error.add_note(f"Seed {seed}:\n{function}\n{cell}")
         raise
     assert described(notebook.space) == expected, f"Seed {seed}:\n{function}\n{cell}"
+    return "equal" if notebook.calls else "in the notebook"
+
+
+def outcome_in_module(seed: int, load: Callable[[str], Any]) -> str:
+    """Like `outcome_in_function`, but the function and all variables are in a local module, which `load` imports."""
+    function, cell = function_and_cell(seed, LocalNotebook(_SETUP + _OF_NOTEBOOK))
+    caller = f"def main():\n    global first, second\n{textwrap.indent(cell, '    ')}"
+    source = "\n".join([PRELUDE, _SETUP, _OF_NOTEBOOK, function, caller])
+
+    def variables(module: Any) -> str:
+        return str(described(vars(module))).replace(module.__name__, "")
+
+    plain = load(source)
+    try:
+        plain.main()
+    except Exception:  # plain Python fails too, so there is nothing to compare
+        return "invalid"
+    notebook = LocalNotebook("solve = x = i = params = len = None")
+    module = notebook.space["study"] = load(source)
+    code = module.run.__code__
+    try:
+        with contextlib.redirect_stderr(io.StringIO()):
+            notebook.run_loop("study.main()", f"{module.__name__}.run.x")
+    except OptionError:
+        return "refused"
+    except Exception as error:
+        if is_documented(error):
+            return "raises"
+        error.add_note(f"Seed {seed}:\n{function}\n{cell}")
+        raise
+    finally:
+        assert module.run.__code__ is code
+    assert variables(module) == variables(plain), f"Seed {seed}:\n{function}\n{cell}"
     return "equal" if notebook.calls else "in the notebook"
 
 

@@ -112,9 +112,7 @@ class NestTracker(RunTracker):
             seconds=own.seconds,
             error=WITHOUT_KERNEL if own.state == "lost" else own.error or run.error,
         )
-        if self._parts[2].is_only_execution:
-            run = run._replace(total=part.run.total, remaining_s=part.run.remaining_s)
-        elif own.state == "done":
+        if own.state == "done":
             run = run._replace(total=run.done)
         return run, details._replace(
             # The error of a write is that of its execution, and of the cell.

@@ -2,32 +2,25 @@
 
 from __future__ import annotations
 
-import functools
 import time
 from collections.abc import Callable
 from typing import Any
 
 from rustray._base.errors import OptionError, ResumeError
-from rustray._base.wire.messages.queries import GetResources
 from rustray._client.session import Session
-from rustray._loops.compiler.names import BetterName
 from rustray._loops.kernel.held_runs import HeldRuns
 from rustray._loops.kernel.inputs.feeder import LoopFeeder
-from rustray._loops.kernel.notes.idle_cpus import IdleCpus
 from rustray._loops.kernel.notes.short_iterations import SLOW_INPUTS, TOO_SHORT, LoopTimes, are_inputs_slow
 from rustray._loops.kernel.seeds import NotebookSeeds
 from rustray._maps.driver.run import MapRun
 from rustray._maps.driver.spec import OwnerSite, RunSpec
 from rustray._maps.loops.kind import LARGE_LOOP_BYTES
 from rustray._maps.records import Advice, Origin, Status
-
-
-def count_cpus(session: Session) -> float:
-    return session.requests.query(GetResources()).total.get("CPU", 0)
+from rustray._maps.state import MapState
 
 
 class LoopRun(MapRun):
-    """The run of a plain loop. `inner_name` returns the advice to name an inner loop instead, or None."""
+    """The run of a plain loop. For `advise`, see `Execution`."""
 
     feeder_class = LoopFeeder
     _feeder: LoopFeeder
@@ -38,17 +31,13 @@ class LoopRun(MapRun):
         spec: RunSpec,
         site: OwnerSite,
         *,
-        inner_name: Callable[[], BetterName | None] = lambda: None,
+        advise: Callable[[MapState], None] = lambda _state: None,
         held: HeldRuns | None = None,
         **card: Any,
     ) -> None:
         super().__init__(session, spec, site, **card)
         self._held = held
-        # The thread of a background loop must not look at the variables of other cells.
-        inner_name = inner_name if self._block else lambda: None
-        self._idle_cpus = IdleCpus(
-            self.state, self._options, functools.partial(count_cpus, session), inner_name
-        )
+        self._advise = advise
         if isinstance(seeds := spec.work.global_seeds, NotebookSeeds):
             seeds.begin(self.state, is_blocking=self._block)
 
@@ -103,7 +92,7 @@ class LoopRun(MapRun):
             self.state.withdraw_note(SLOW_INPUTS)
 
     def _show(self) -> None:
-        self._idle_cpus.check()
+        self._advise(self.state)
         super()._show()
 
     def _feed(self, *, has_unwritten: bool = False) -> bool:
@@ -126,3 +115,4 @@ class LoopRun(MapRun):
     def _end(self, problem: BaseException | None) -> None:
         self._on_rows = None  # it keeps variables alive, and a traceback may keep this object
         super()._end(problem)
+        self._advise = lambda _state: None

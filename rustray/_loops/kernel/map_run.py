@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from rustray._base.model.options import TaskOptions
 from rustray._base.model.runs import CellPart
 from rustray._base.text.hidden_names import with_user_names
+from rustray._base.wire.messages.queries import GetResources
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.duplicates import DuplicateRunError
 from rustray._cells.kernel.cell import Cell, cell_id, cell_number
@@ -33,8 +34,9 @@ from rustray._loops.kernel.executions import Execution
 from rustray._loops.kernel.held_runs import HeldRuns
 from rustray._loops.kernel.inputs.cpu_share import with_cpu_share
 from rustray._loops.kernel.loop_cell import CellElements, LoopCell
-from rustray._loops.kernel.loop_run import LoopRun, count_cpus
+from rustray._loops.kernel.loop_run import LoopRun
 from rustray._loops.kernel.notes.handles import advising_on_handles
+from rustray._loops.kernel.notes.quickest_name import NameAdvice
 from rustray._loops.kernel.output.cell_card import CellCards
 from rustray._loops.kernel.output.foreground import output_in_order
 from rustray._loops.kernel.seeds import NotebookSeeds, kernel_history
@@ -50,7 +52,7 @@ from rustray._maps.driver.options import MapOptions
 from rustray._maps.driver.run import background_maps
 from rustray._maps.driver.spec import RunSpec, Work
 from rustray._maps.loops.kind import LoopKind
-from rustray._maps.records import Advice, Layout, Status
+from rustray._maps.records import Layout, Status
 from rustray._maps.results import MapResults
 from rustray._maps.state import MapState
 from rustray._maps.worker.shared import Build
@@ -78,6 +80,8 @@ async def run_loop_cell(
         prepare_settings(shell, of_workers, is_loop=True)
         note_mlflow_run(of_workers, shell.user_ns)
         note_pyro_parameters(of_workers, shell.user_ns, name)
+        if replay:
+            execution = advice.begin(execution)
         start = functools.partial(_new_run, shell, execution, name=name, source=code.source)
         if replay is None:
             # A debugger repeats an iteration. The user may have connected to another cluster since.
@@ -91,9 +95,6 @@ async def run_loop_cell(
         with advising_on_handles(), seeds.advancing(), held.recording(execution, replay):
             results = run_map(shell, start, name, elements, execution)
         cards.add_planning(planning_s)
-        if options.loop_names and (problem := cards.lack_of_gain(lambda: count_cpus(session))):
-            line = driver.line_without(execution.site)
-            results._state.note(Advice(f"{problem} Without this name, write {line}" if line else problem))
         if execution.identity:
             all_seeds.append(seeds.for_next_loop())
             if resume:
@@ -112,11 +113,14 @@ async def run_loop_cell(
             is_on_server=bool(session.info.get("on_gateway")),
         )
     )
+    advice = NameAdvice(driver, lambda: session.requests.query(GetResources()).total.get("CPU", 0))
     with cards.running_cell(), held.running_cell(code, driver.chosen, may_hold=driver.may_fail_later):
         if resume:
             all_seeds[0].watch_cell()
         try:
-            return await driver.run()
+            value = await driver.run()
+            advice.end_cell()
+            return value
         finally:
             for seeds in reversed(all_seeds):
                 seeds.end_cell()
@@ -279,7 +283,6 @@ def _new_run(
         part=cards.next_part() if execution.identity and repeated is None else CellPart(),
         outer=execution.outer,
         unordered=options.unordered,
-        is_only_execution=execution.is_only_execution,
     )
     layout = Layout(
         name,
@@ -303,7 +306,7 @@ def _new_run(
             repeat=execution.repeat,
             repeated=repeated,
         ),
-        run_class=functools.partial(LoopRun, inner_name=execution.inner_name, held=held),
+        run_class=functools.partial(LoopRun, advise=execution.advise, held=held),
         starting=functools.partial(_starting, shell, session, is_blocking=map_options.block, cards=cards),
     )
 

@@ -65,15 +65,6 @@ def test_the_share_reaches_neither_nested_tasks_nor_the_cache(wide: Notebook) ->
     assert values_of(wide, "os.urandom(8)", inputs=1, options="--cache --num-cpus 1") == first
 
 
-def test_a_loop_that_leaves_its_share_unused_gets_a_note(wide: Notebook) -> None:
-    wide.run(
-        "from unittest import mock\nmock.patch('rustray._loops.kernel.notes.idle_cpus.LONG_ITERATION_S', 0).start()"
-    )
-    card = wide.run("%%remote --map\nfor a in [0.1]:\n    time.sleep(a)").card
-    wide.run("mock.patch.stopall()")
-    assert "1 input for 4 CPUs" in card and "more inputs" in card
-
-
 def test_the_processes_of_joblib_divide_the_cpus_of_a_cell(wide: Notebook) -> None:
     assert wide.run("%%remote\nin_jobs()").value == "['2']"
 

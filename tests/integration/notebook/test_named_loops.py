@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import uuid
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -229,31 +230,41 @@ def test_many_random_nests_fail_and_resume(notebook: Notebook, monkeypatch: pyte
     play(notebook, range(4, 304))
 
 
-def test_the_card_says_if_the_executions_are_too_short(cell: Cell) -> None:
-    value_of(cell.notebook, "from rustray._loops.kernel.output import cell_card\ncell_card.MEASURED_S = 0")
-    shown = cell.run(NEST.format("range(12)"))
-    value_of(cell.notebook, "cell_card.MEASURED_S = 5.0")
-    assert shown.card.count("too short") == 1 and "write `%%remote --map`" in shown.card, shown.card
-
-
-def test_the_time_of_a_loop_includes_what_the_kernel_does_before_each_execution(cell: Cell) -> None:
-    inputs = "time.sleep(0.6) or range(3)"
-    shown = cell.run("import time\n" + NEST.format("range(10)").replace("range(3)", f"({inputs})"))
-    assert "too short" in shown.card, shown.card
-
-
-def test_the_card_names_the_inner_loop_of_a_slow_input(notebook: Notebook, tmp_path: Path) -> None:
-    limits = (
-        "from rustray._loops.kernel.notes import idle_cpus\nidle_cpus.IDLE_S, idle_cpus.LONG_ITERATION_S = {}"
+@pytest.fixture
+def small_gains(notebook: Notebook) -> Iterator[None]:
+    limits = "from rustray._loops.kernel.notes import quickest_name as q\nq.SAVED_S, q.EXECUTION_S = {}"
+    value_of(
+        notebook, "from rustray._loops.kernel.notes import quickest_name as q\nold = q.SAVED_S, q.EXECUTION_S"
     )
-    value_of(notebook, limits.format("0.5, 0.1"))
+    value_of(notebook, limits.format("0, 0"))
+    yield
+    value_of(notebook, limits.format("old"))
+
+
+@pytest.mark.usefixtures("small_gains")
+def test_the_card_says_if_a_name_slows_its_cell(cell: Cell) -> None:
+    inputs = "time.sleep(0.3) or range(3)"
+    shown = cell.run("import time\n" + NEST.format("range(4)").replace("range(3)", f"({inputs})"))
+    assert shown.card.count("is slower than") == 1 and "Write `%%remote --map`" in shown.card, shown.card
+
+
+@pytest.mark.usefixtures("small_gains")
+def test_a_running_card_names_the_inner_loop_that_has_the_time(notebook: Notebook, tmp_path: Path) -> None:
+    value_of(notebook, WORK)
     gate = Gate(tmp_path / "gate")
-    nest = f"for size in [1]:\n    for trial in range(8):\n        Gate(Path({str(gate.path)!r})).wait()"
-    running = notebook.start(f"%%remote --map\n{nest}")
+    running = notebook.start(
+        f"""%%remote --map
+import os, time
+for size in [1]:
+    parts = [work(size, part) for part in range(5)]
+    for trial in range(100_000):
+        if os.path.exists({str(gate.path)!r}):
+            continue
+        time.sleep(0.2)"""
+    )
     notebook.read(lambda _message: "`%%remote --map trial`" in str(notebook.shown[running].cards))
     gate.open()
     assert not notebook.finish(running).error
-    value_of(notebook, limits.format("10.0, 5.0"))
 
 
 def test_a_changed_variable_stops_resume_before_it_computes_anything(cell: Cell) -> None:

@@ -97,12 +97,6 @@ def test_a_failed_iteration_names_its_outer_input(notebook: Notebook) -> None:
     assert [failure.source for failure in run.errors] == ["size=2 trial=3"]
 
 
-def test_a_single_call_knows_its_total(notebook: Notebook) -> None:
-    function = "def scan(size):\n    return [1 / (trial - 4) for trial in range(size)]"
-    assert notebook.run(f"%%remote --map trial --name call\n{function}\nout = scan(5)").kind == "MapError"
-    assert only_run("call").total == 5
-
-
 def test_wait_outlasts_the_outer_lines(notebook: Notebook, gate: Gate) -> None:
     cell = notebook.start(nest("awaited", outer=HELD_IN_SIZE_2))
     gate.wait_for_waiters()

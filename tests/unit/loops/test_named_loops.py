@@ -262,11 +262,11 @@ def test_a_comprehension_does_not_advise_its_own_name() -> None:
 
 
 def advised_line(cell: str) -> str:
-    """Return the advice of the card for the first loop of a cell."""
+    """Return the line of the card, if the workers find the time in the loop over `trial`."""
     notebook = new_notebook()
     notebook.run_loop(f"import calendar, time\nout = []\n{cell}")
-    better = notebook.executions[0].inner_name()
-    return better.advice.partition("write ")[2] if better else ""
+    function = next((f"__main__.{name}." for name in ("experiment", "noisy") if name in cell), "")
+    return notebook.driver.line_with(notebook.executions[0].site, [f"{function}trial"])
 
 
 @pytest.mark.parametrize(
@@ -294,10 +294,9 @@ def test_the_card_knows_the_name_of_an_inner_loop(cell: str) -> None:
         "    y = size\n    for trial in range(3): y = solve(y)\n    out.append(y)",
         "    for trial in range(3):\n        if solve(trial): break\n    out.append(trial)",
         "    week = calendar.TextCalendar(size)\n    out.append([solve(week.getfirstweekday()) for trial in range(3)])",
-        "    out.append(solve(sum([trial * 2 for trial in range(3)])))",
     ],
 )
-def test_the_card_gives_no_name_that_is_refused_useless_or_changes_the_values(lines: str) -> None:
+def test_the_card_gives_no_name_that_is_refused_or_changes_the_values(lines: str) -> None:
     assert advised_line(f"for size in [1, 2]:\n{lines}") == ""
 
 

@@ -10,7 +10,7 @@ import pytest
 from rustray._base.model.runs import RunUsage
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.locate import find_candidates, read_loop
-from rustray._loops.compiler.names import better_name
+from rustray._loops.compiler.names import Names
 from rustray._loops.compiler.scope import Variables
 from rustray._loops.compiler.sites import CellSites, Site
 from rustray._loops.kernel.notes.missing_map import ADVICE, MissingMap
@@ -24,7 +24,7 @@ def notes_for(portions: list[tuple[int, float]], parallel_s: float = 0) -> list[
     """Each portion has a line and its seconds. Much time passes between them."""
     statements = ast.parse(CELL).body
     site = Site(read_loop(statements, find_candidates(statements)[0], OPTIONS))
-    name_for = functools.partial(better_name, statements, OPTIONS, Variables({}, {}), kept=[site])
+    name_for = functools.partial(Names(statements, OPTIONS, Variables({}, {})).guess, kept=[site.option])
     times = other_lines(statements, CellSites([site]), {}, name_for)
     notes = []
     for position, (line, seconds) in enumerate(portions):

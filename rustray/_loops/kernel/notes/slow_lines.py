@@ -19,7 +19,6 @@ from rustray._base.text import short_duration
 from rustray._cells.code.assigned_names import top_level
 from rustray._console import cells
 from rustray._integrations.ipykernel import kernel_shell
-from rustray._loops.compiler.names import BetterName
 from rustray._loops.compiler.no_loop import library_loop
 from rustray._loops.compiler.sites import CellSites
 
@@ -111,7 +110,7 @@ def other_lines(
     statements: list[ast.stmt],
     chosen: CellSites,
     space: Mapping[str, object],
-    name_for: Callable[[list[ast.stmt]], BetterName | None],
+    name_for: Callable[[list[ast.stmt]], str],
 ) -> LineTimes:
     """Return the measurement for the lines of a cell that are outside of its sites."""
     with_sites = {node for site in chosen.sites for node in (site.loop.node, *site.loop.blocks)}
@@ -123,8 +122,8 @@ def other_lines(
                 and node not in with_sites
                 and node.lineno <= line <= (node.end_lineno or 0)
             ):
-                if better := name_for([node]):
-                    return f"The slowest part begins in line {node.lineno}. {better.advice}"
+                if advice := name_for([node]):
+                    return f"The slowest part begins in line {node.lineno}. {advice}"
                 if of_library := library_loop([node], space):
                     return f"The slow {of_library.summary}"
                 return f"The slowest part begins in line {node.lineno}."

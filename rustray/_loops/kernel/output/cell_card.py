@@ -22,7 +22,6 @@ from rustray._client.session import Session
 from rustray._console import cells
 from rustray._console.bars import sentence_html
 from rustray._integrations.ipykernel import is_console, is_restart, is_restarting
-from rustray._loops.kernel.notes.idle_cpus import GAIN
 from rustray._maps import progress
 from rustray._maps.driver.card import CLOCK_S, NEWS_S, YOUNG_S, MapCard
 from rustray._maps.loops.kind import loop_of
@@ -30,27 +29,21 @@ from rustray._maps.records import Origin, Status
 from rustray._maps.state import MapState
 from rustray._maps.tracker import failures_of
 
-MANY_EXECUTIONS = 10
-MEASURED_S = 5.0
-"""A site is judged after both limits, so that the start of the workers counts little."""
-
 
 @dataclasses.dataclass
 class SiteTotals:
-    """The sums of the ended executions of a site. `work_s` is the time of the computed iterations."""
+    """The sums of the ended executions of a site."""
 
     executions: int = 0
     done: int = 0
     computed: int = 0
     elapsed_s: float = 0.0
-    work_s: float = 0.0
 
     def add(self, state: MapState) -> None:
         self.executions += 1
         self.done += state.done
         self.computed += state.counts[Origin.COMPUTED]
         self.elapsed_s += state.elapsed_s
-        self.work_s += state.report.usage.work_s if state.report.usage else 0.0
 
     def __str__(self) -> str:
         reused = f", {self.done - self.computed:,} reused" if self.done > self.computed else ""
@@ -65,7 +58,6 @@ class CellCards:
         self._session = session
         self._card: CellCard | None = None
         self._id = uuid.uuid4().hex
-        self._advised: set[str] = set()
 
     def next_part(self) -> CellPart:
         """Return the place of the execution that is about to begin."""
@@ -89,26 +81,6 @@ class CellCards:
         """Count the time before the run of the latest execution. The proof for a refit may take longer than the run."""
         if self._card is not None:
             self._card.add_time(seconds)
-
-    def lack_of_gain(self, count_cpus: Callable[[], float]) -> str:
-        """Return, once for each site, why its executions gain no time. Call this after each of them."""
-        if self._card is None or (title := loop_of(self._card.state).title) in self._advised:
-            return ""
-        totals = self._card.totals()[title]
-        if (
-            totals.executions < MANY_EXECUTIONS
-            or totals.elapsed_s < MEASURED_S
-            or totals.computed < totals.done
-        ):
-            return ""
-        self._advised.add(title)
-        if totals.work_s < totals.elapsed_s:
-            return f"The executions of {title} are too short: starting them takes longer than their work."
-        with contextlib.suppress(RustRayError):  # the loss of the head must not end the cell
-            inputs = totals.done / totals.executions
-            if GAIN * inputs <= min(totals.executions, count_cpus()):
-                return f"The executions of {title} have only {inputs:.0f} inputs, and leave CPUs idle."
-        return ""
 
     @contextlib.contextmanager
     def running_cell(self) -> Iterator[None]:

@@ -20,7 +20,13 @@ from collections import deque
 from collections.abc import Iterator
 
 from rustray._base.text import counted
-from rustray._base.wire.messages.tasks import IterationsEnded, IterationsRestarted, Notice, Printed
+from rustray._base.wire.messages.tasks import (
+    InnerLoops,
+    IterationsEnded,
+    IterationsRestarted,
+    Notice,
+    Printed,
+)
 from rustray._console import cells, output
 from rustray._console.transcript import REPORT_S, STREAMS, Shown, join_streams
 from rustray._integrations.ipykernel import kernel_shell
@@ -116,6 +122,9 @@ class LoopOutput:
                     self._buffer.add(
                         Entry(Position(iteration, notice.ordered_lines), notice, time.monotonic())
                     )
+                case InnerLoops():
+                    self._state.loop.samples.append(notice)
+                    return True
                 case IterationsRestarted():
                     self._buffer.restart(range(notice.start, notice.stop))
                 case IterationsEnded():

@@ -1,0 +1,189 @@
+"""Predicts the time of a loop with other names after `--map`, and advises the quickest line.
+
+Workers measure the inner loops: see `_maps/loops/inner_loops.py`. A prediction covers only the work up to now, so each
+new measurement may replace or withdraw the advice.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import math
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from rustray._base.errors import RustRayError
+from rustray._base.model.runs import RunUsage
+from rustray._loops.kernel.cell_driver import CellDriver
+from rustray._loops.kernel.executions import Execution
+from rustray._maps.records import Advice, Origin
+from rustray._maps.state import MapState
+from rustray._maps.worker.batch import STALL_S
+
+GAIN = 1.5
+"""A new first line is advised only if the measurements predict this many times the speed."""
+LOSS = 1.2
+"""The card of a named cell says so if the cell takes this many times as long as without its name."""
+SAVED_S = 2.0
+"""A smaller difference is not worth a note."""
+EXECUTION_S = 0.1
+ITERATION_S = 2e-5
+"""What the kernel needs to start a loop, and for each of its inputs."""
+
+
+def makespan(inputs: float, seconds: float, longest_s: float, slots: float) -> float:
+    """Return the time of iterations that need `seconds` in all. The longest is assumed to be in the last round."""
+    earlier_rounds = math.ceil(inputs / slots) - 1
+    return longest_s + (seconds - longest_s) * earlier_rounds / max(1, inputs - 1)
+
+
+@dataclass
+class SiteTimes:
+    """The measurements of one site. `work_s` and `parallel_s` are the sums for its ended executions."""
+
+    totals: dict[str, Any] = field(default_factory=lambda: defaultdict(Counter))
+    work_s: float = 0.0
+    parallel_s: float = 0.0
+    lines: dict[tuple[str, ...], str] = field(default_factory=dict)
+
+    def saved_s(self, names: Collection[str], slots: float) -> float:
+        """Return by how much these loops would shorten the work, if all other lines ran in the notebook."""
+        saved_s = 0.0
+        for path, total in self.totals.items():
+            *outer, name = path.split(" ")
+            if name in names and set(outer).isdisjoint(names):
+                count, inputs, seconds = total["executions"], total["inputs"], total["seconds"]
+                parallel_s = makespan(inputs / max(1, count), seconds, total["longest"], slots)
+                saved_s += seconds - parallel_s - count * EXECUTION_S - inputs * ITERATION_S
+        return saved_s
+
+    def choices(self, work_s: float, slots: float) -> Iterator[tuple[float, tuple[str, ...]]]:
+        """Yield each choice of up to three names with its time, the best first. A further name must gain 10 %."""
+        names = {path.rpartition(" ")[2] for path in self.totals if path}
+        best = sorted(names, key=lambda name: (-self.saved_s([name], slots), name))[:8]
+        times = {
+            choice: max(work_s - self.saved_s(choice, slots), work_s / slots)
+            for count in (1, 2, 3)
+            for choice in itertools.combinations(best, count)
+        }
+        for choice in sorted(times, key=lambda choice: times[choice] * 1.1 ** len(choice)):
+            yield times[choice], choice
+
+
+class NameAdvice:
+    """The notes on names for one run of a cell. `count_cpus` asks the head, so only a slow cell calls it."""
+
+    def __init__(self, driver: CellDriver, count_cpus: Callable[[], float]) -> None:
+        self._driver = driver
+        self._count_cpus = functools.cache(count_cpus)
+        self._bare_line = functools.cache(driver.bare_line)
+        self._sites: dict[str, SiteTimes] = defaultdict(SiteTimes)
+        self._notes: dict[str, str] = {}  # by the name of the site, and by "" for the whole cell
+        self._withdraw = contextlib.ExitStack()
+        self._sampled_s = self._longest_s = 0.0  # in the present execution
+        self._round: object = None
+        self._rounds_s: list[float] = []  # the time that the bare line would need for each of its inputs
+        self._elapsed_s = self._ended = 0.0
+        self._slots = 1.0  # how many iterations can run at once
+        self._note: Callable[[str], None] = lambda _text: None
+
+    def begin(self, execution: Execution) -> Execution:
+        """Return an execution that gets advice. Its run takes over the notes, so that the card has only the newest."""
+        # The thread of a background loop must not look at the variables of other cells.
+        options = execution.options
+        if options.background or options.task_options.keys() & {"num_gpus", "max_concurrency"}:
+            return execution
+        self._withdraw.close()
+        self._sampled_s = self._longest_s = 0.0
+        outer_round = self._driver.outer_round(execution)
+        return execution._replace(advise=functools.partial(self._check, execution, outer_round))
+
+    def _check(self, execution: Execution, outer_round: object, state: MapState) -> None:
+        times = self._sites[execution.site.name]
+        has_news = bool(state.loop.samples) or state.is_success
+        while state.loop.samples:
+            sample = state.loop.samples.popleft()
+            self._longest_s = max(self._longest_s, sample.seconds)
+            self._sampled_s += sample.totals[""]["seconds"]
+            for path, total in sample.totals.items():
+                times.totals[path].update(total)
+        if has_news:
+            with contextlib.suppress(RustRayError):  # the loss of the head must not end the loop
+                self._predict(execution, outer_round, state, times)
+            self._withdraw.close()
+        for note in filter(None, self._notes.values()):
+            if note not in state.notes:
+                state.note(Advice(note))
+                self._withdraw.callback(state.withdraw_note, note)
+
+    def _predict(self, execution: Execution, outer_round: object, state: MapState, times: SiteTimes) -> None:
+        usage = state.report.usage or RunUsage()
+        work_s = max(self._sampled_s, usage.work_s)
+        if work_s >= STALL_S or self._rounds_s:
+            whole = times.totals[""]
+            threads = round(whole["cpu"] / max(1, whole["seconds"]))
+            self._slots = max(
+                1, self._count_cpus() // max(1, threads, execution.options.task_options.get("num_cpus", 1))
+            )
+        slots = self._slots
+        # The elapsed time also has the start of the workers, which no name avoids.
+        inputs = max(1, len(state.inputs) - state.done + state.counts[Origin.COMPUTED])
+        parallel_s = min(
+            state.elapsed_s, makespan(inputs, work_s, max(self._longest_s, usage.longest_s), slots)
+        )
+        all_work_s, all_parallel_s = times.work_s + work_s, times.parallel_s + parallel_s
+        note = ""
+        for predicted_s, names in times.choices(all_work_s, slots):
+            if all_parallel_s >= max(GAIN * predicted_s, predicted_s + SAVED_S):
+                if names not in times.lines:
+                    times.lines[names] = self._driver.line_with(execution.site, names)
+                if line := times.lines[names]:
+                    note = f"The measured times show that this loop is quicker if you write {line}"
+                    break
+        self._notes[execution.site.name] = note
+        if state.is_success:
+            times.work_s, times.parallel_s = all_work_s, all_parallel_s
+            if execution.options.loop_names:
+                self._note = state.note
+                self._add_execution(outer_round, work_s)
+                self._notes[""] = self._loss()
+
+    def _add_execution(self, outer_round: object, work_s: float) -> None:
+        now, began = time.monotonic(), self._driver.execution_began
+        self._add_other_lines(until=began)
+        # The first execution also starts the workers.
+        self._elapsed_s += now - began if self._rounds_s else min(now - began, work_s)
+        if outer_round != self._round:
+            self._rounds_s.append(0.0)
+        self._rounds_s[-1] += work_s
+        self._round, self._ended = outer_round, now
+
+    def _add_other_lines(self, until: float) -> None:
+        if self._rounds_s:
+            self._rounds_s[-1] += until - self._ended
+            self._elapsed_s += until - self._ended
+
+    def end_cell(self) -> None:
+        """Judge a named cell with the lines after its last execution."""
+        self._add_other_lines(until=time.monotonic())
+        if self._rounds_s and (loss := self._loss()):
+            self._note(Advice(loss))
+
+    def _loss(self) -> str:
+        """Return the note if the cell up to here is slower than without its name, or ""."""
+        rounds_s = self._rounds_s
+        limit_s = min(self._elapsed_s / LOSS, self._elapsed_s - SAVED_S)
+        if (
+            makespan(len(rounds_s), sum(rounds_s), max(rounds_s), self._slots) <= limit_s
+            and self._bare_line()
+        ):
+            return f"This cell is slower than it would be without its name. Write {self._bare_line()}"
+        if sum(rounds_s) <= limit_s:
+            return (
+                "This cell is slower than in plain Python: starting its loops takes longer than their work."
+            )
+        return ""
