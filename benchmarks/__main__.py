@@ -15,6 +15,7 @@ import json
 import os
 import platform
 import re
+import signal
 import statistics
 import subprocess
 import sys
@@ -161,6 +162,7 @@ def main() -> None:
     options = Options(
         given.against, given.rounds, given.seconds, given.limit, given.scale, not given.no_rivals
     )
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that all clusters are stopped
     if given.growth:
         failed = check_growth(given.rows or keys, options)
     else:

@@ -20,13 +20,14 @@ def forked_pool():
     return multiprocessing.get_context("fork").Pool(WORKERS)
 """
 RAY_SETTINGS = """
-import os, secrets
-os.environ.update(RAY_AUTH_MODE="token", RAY_AUTH_TOKEN=secrets.token_hex(), RAY_USAGE_STATS_ENABLED="0")
+import os
+os.environ["RAY_USAGE_STATS_ENABLED"] = "0"
+os.environ["RAY_idle_worker_killing_time_threshold_ms"] = "600000"  # a task without a CPU finds a spare worker
 os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"  # otherwise Ray does not stay on 127.0.0.1
 os.environ["RAY_worker_niceness"] = "0"  # by default, its workers have a low priority
-import ray
 """
 START_RAY = f"""{RAY_SETTINGS}
+import ray
 api = ray
 ray.init("local", num_cpus=WORKERS, include_dashboard=False, object_store_memory=2_000_000_000)
 """

@@ -32,7 +32,9 @@ def call(number):
     return int(get_result(session=session, ref=ref, format=pb.JSON).value.json)
 """
 RAY_CLIENT = f"""{RAY_SETTINGS}
-import socket, subprocess, sys
+import secrets, socket, subprocess, sys
+os.environ.update(RAY_AUTH_MODE="token", RAY_AUTH_TOKEN=secrets.token_hex())
+import ray
 
 def free_port():
     with socket.create_server(("127.0.0.1", 0)) as server:
