@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from textwrap import indent
 
 SETUP = """
 import json, os, shutil, time
@@ -31,6 +32,7 @@ _LINES = [
     'with open(PATH, "a") as f: print(y, file=f)',
     'with open(PATH, "a" if x else "w") as f: print(y, file=f)',
     'with open("work/rows", "a") as f: print(y, file=f)',
+    'path = PATH\nmode = "a" if x else "w"\nwith open(path, mode) as f: print(y, file=f)',
     'if not os.path.exists(PATH): write(PATH, "same")',
     "time.sleep(0.002 * (x * 7 % 5))",
 ]
@@ -42,7 +44,7 @@ def file_loop(seed: int) -> str:
     for _line in range(choose([1, 2, 2, 3, 4])):
         line = choose(_LINES).replace("PATH", choose(choose([_SHARED, _OWN])))
         if choose([False, False, True]):
-            line = f"if x == {choose(range(6))}:\n        {line}"
-        lines.append(line)
+            line = f"if x == {choose(range(6))}:\n{indent(line, '    ')}"
+        lines += line.splitlines()
     body = "".join(f"    {line}\n" for line in [*lines, "ys.append(y)"])
     return f"ys = []\nfor x in range(6):\n{body}"

@@ -25,20 +25,8 @@ from rustray._loops.compiler.syntax import (
     names_in,
     replaced,
     store,
+    variables_in,
 )
-
-
-def _is_append_mode(node: ast.expr) -> bool:
-    """This includes `"w" if i == 0 else "a"`."""
-    modes = [node.body, node.orelse] if isinstance(node, ast.IfExp) else [node]
-    return any(isinstance(mode, ast.Constant) and mode.value in guesses.APPEND_MODES for mode in modes)
-
-
-def _path_in(call: ast.Call) -> ast.expr | None:
-    """Return what may be the path in `open(path)`, `path.open("a")` or `path.exists()`."""
-    if call.args and not isinstance(call.args[0], ast.Starred) and not _is_append_mode(call.args[0]):
-        return None if called_name(call) == "print" else call.args[0]
-    return call.func.value if isinstance(call.func, ast.Attribute) else None
 
 
 class Appends:
@@ -55,20 +43,53 @@ class Appends:
         self.paths: set[str] = set()
         self._handles: set[str] = set()  # the variables with open files, and with writers for them
         self._blocks: dict[ast.stmt, list[ast.stmt]] = {}
+        self._assigned = {
+            node: ast.unparse(node.targets[0])
+            for node in top_level(scope.statements)
+            if isinstance(node, ast.Assign)
+        }
+        self._modes = {
+            name
+            for name, value in scope.outside.items()
+            if type(value) is str and value in guesses.APPEND_MODES
+        }
+        self._modes |= {name for line, name in self._assigned.items() if self._is_append_mode(line.value)}
         for call in scope.calls:
             modes = [keyword.value for keyword in call.keywords if keyword.arg == "mode"]
             modes += call.args[:2] if called_name(call) in guesses.RESOURCES else ()
-            path = _path_in(call)
-            if path and any(map(_is_append_mode, modes)) and self._needs_order(path, unordered):
+            path = self._path_in(call)
+            if path and any(map(self._is_append_mode, modes)) and self._needs_order(path, unordered):
                 self.paths.add(ast.unparse(path))
 
+    def _is_append_mode(self, node: ast.expr) -> bool:
+        """This includes `"w" if i == 0 else "a"`, and a variable that may have such a value."""
+        match node:
+            case ast.IfExp():
+                return self._is_append_mode(node.body) or self._is_append_mode(node.orelse)
+            case ast.Name(name):
+                return name in self._modes
+        return isinstance(node, ast.Constant) and node.value in guesses.APPEND_MODES
+
+    def _path_in(self, call: ast.Call) -> ast.expr | None:
+        """Return what may be the path in `open(path)`, `path.open("a")` or `path.exists()`."""
+        if call.args and not isinstance(call.args[0], ast.Starred) and not self._is_append_mode(call.args[0]):
+            return None if called_name(call) == "print" else call.args[0]
+        return call.func.value if isinstance(call.func, ast.Attribute) else None
+
     def _needs_order(self, path: ast.expr, unordered: Collection[str]) -> bool:
-        if any(name.id in self._scope.own for name in names_in(path)):
+        lines: list[ast.stmt] = []  # the assignments with which the body computes the path
+        for line, name in reversed(self._assigned.items()):
+            if name in variables_in(path, *lines):
+                lines.insert(0, line)
+        if (self._scope.own - find_uses(lines).binds).intersection(variables_in(path, *lines)):
             return False
-        if guesses.JOINS_PATH.issuperset(map(called_name, calls_in(path))):
-            with contextlib.suppress(Exception):  # the line itself raises this error
-                short = short_path(eval(ast.unparse(path), dict(self._scope.values)))
-                return is_of_user(short) and not (short.endswith(".log") or is_among(short, unordered))
+        if not guesses.JOINS_PATH.issuperset(map(called_name, calls_in(path, *lines))):
+            return not lines  # `folder = tempfile.mkdtemp()` gives each iteration its own path
+        with contextlib.suppress(Exception):  # the line itself raises this error
+            values = dict(self._scope.values)
+            exec("\n".join(map(ast.unparse, lines)), values)
+            short = short_path(eval(ast.unparse(path), values))
+            return is_of_user(short) and not (short.endswith(".log") or is_among(short, unordered))
         return True
 
     def give_up(self) -> None:
@@ -78,8 +99,12 @@ class Appends:
         self._blocks.clear()
 
     def paths_in(self, *nodes: ast.AST) -> list[ast.expr]:
-        paths = filter(None, map(_path_in, calls_in(*nodes) if self.paths else ()))
+        paths = filter(None, map(self._path_in, calls_in(*nodes) if self.paths else ()))
         return [path for path in paths if ast.unparse(path) in self.paths]
+
+    def names_file(self, line: ast.stmt) -> bool:
+        """A line such as `path = folder / "rows.csv"` is ordered. In a worker, it would make the file an input."""
+        return isinstance(line, ast.Assign) and self._assigned.get(line) in self.paths
 
     def claim(self, statements: list[ast.stmt]) -> bool:
         """Return whether ordered lines use one of the files. The variables that they assign may then be handles."""

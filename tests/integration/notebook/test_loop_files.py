@@ -15,7 +15,7 @@ SETUP = """
 import csv, json, logging, os, shutil, sqlite3, subprocess, tempfile, time, zipfile
 from pathlib import Path
 import numpy as np, pandas as pd
-_kernel = os.getpid()
+_kernel, MODE = os.getpid(), "a"
 def meet(x):
     \"\"\"The first two iterations run in different workers.\"\"\"
     Path(f".here{x}").touch()
@@ -42,6 +42,25 @@ APPENDS = {
     "writer": 'with Path("rows").open("a") as f:\n    w = csv.writer(f)\n    w.writerow([simulate(x)])',
     "header": 'pd.DataFrame({"y": [simulate(x)]}).to_csv("rows", mode="a", header=not os.path.exists("rows"))',
     "mode": 'pd.DataFrame({"y": [simulate(x)]}).to_csv("rows", mode="a" if x else "w", header=x == 0)',
+    "path from another line": (
+        'out = Path(".")\npath = out / "rows"\nis_new = not path.exists()\ny = simulate(x)\n'
+        'with open(path, "a") as f:\n    print("y\\n" * is_new, y, file=f)'
+    ),
+    "path from a call": (
+        'path = os.path.join(".", "rows")\ny = simulate(x)\nwith open(path, "a") as f:\n    print(y, file=f)'
+    ),
+    "folder from another line": (
+        'out = Path(".")\nnp.save(out / f"{x}.npy", simulate(x))\nprint(x, file=open(out / "rows", "a"), flush=True)'
+    ),
+    "mode from another line": (
+        'mode = "a" if os.path.exists("rows") else "w"\n'
+        'pd.DataFrame({"y": [simulate(x)]}).to_csv("rows", mode=mode, header=mode == "w")'
+    ),
+    "mode from branches": (
+        'if x:\n    mode = "a"\nelse:\n    mode = "w"\n'
+        'with Path("rows").open(mode) as f:\n    print(simulate(x), file=f)'
+    ),
+    "mode from above": 'with open("rows", MODE) as f:\n    print(simulate(x), file=f)',
     "one name for two files": (
         'with open("input.json") as f:\n    z = json.load(f)\n'
         'with open("rows", "a") as f:\n    print(simulate(x) + z, file=f)'
@@ -68,6 +87,11 @@ ORDINARY = {
         "meet(x)\nwith tempfile.TemporaryDirectory() as d:\n    shutil.copy('input.json', d)\n"
         "    subprocess.run('cat input.json > out', shell=True, cwd=d)\n    y = Path(d, 'out').read_text()"
     ),
+    "rows in a new folder": (
+        'meet(x)\npath = tempfile.mkdtemp(dir=".") + "/in"\nwith open(path, "a") as f:\n    f.write("1")\n'
+        'subprocess.run(["test", "-s", path], check=True)'
+    ),
+    "own rows from another line": 'meet(x)\npath = f"{x}.txt"\nopen(path, "a").close()\nos.remove(path)',
     "common input": 'meet(x)\nos.system("cat input.json > /dev/null")\ny = Path("input.json").read_text()',
     "scratch file of the worker": 'meet(x)\nnp.save(f"{os.getpid()}.npy", x)\ny = np.load(f"{os.getpid()}.npy")',
 }
@@ -170,6 +194,29 @@ def test_the_appends_of_a_function_need_the_option(notebook: Notebook, name: str
     (tmp_path / "my rows").unlink()
     assert not notebook.run(f"%%remote --map --unordered 'my rows'\n{cell}").text["stderr"]
     assert sorted((tmp_path / "my rows").read_text().split()) == list("012345")
+
+
+def test_writes_of_the_same_content_need_the_option(notebook: Notebook, name: str, tmp_path: Path) -> None:
+    cell = loop('meet(x)\nPath("settings").write_text("same")')
+    assert "--unordered settings" in notebook.run(f"%%remote --map\n{cell}").text["stderr"]
+    assert not notebook.run(f"%%remote --map --unordered settings\n{cell}").text["stderr"]
+    assert (tmp_path / "settings").read_text() == "same"
+
+
+@pytest.mark.parametrize("option", ["", "--unordered ."])
+def test_a_scratch_file_of_compiled_code_is_refused(notebook: Notebook, name: str, option: str) -> None:
+    notebook.run("""
+def convert(x):
+    meet(x)
+    while x == 1 and not os.path.exists(".read"):  # half a file would give an error of PyArrow
+        time.sleep(0.01)
+    pd.DataFrame({"x": [x]}).to_parquet("t")
+    time.sleep(0.02)
+    pd.read_parquet("t")
+    Path(".read").touch()
+""")
+    cell = loop("convert(x)", inputs="range(2)")
+    assert "the file t" in notebook.run(f"%%remote --map {option}\n{cell}").text["stderr"]
 
 
 def test_a_program_with_a_fixed_output_is_refused(notebook: Notebook, name: str) -> None:
