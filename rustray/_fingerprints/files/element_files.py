@@ -43,6 +43,8 @@ _OF_TOOL = re.compile(
 )
 """Matches hidden files, the caches of libraries, locks, and the links of W&B to its newest run."""
 _COMPARED_BYTES = 25 << 20
+_BY_CONTENT = Paths("/", is_copy=True, is_remote=True)
+"""Its stamp of a small file is a hash, which it computes once for each version."""
 
 
 def is_of_user(path: str) -> bool:
@@ -83,10 +85,12 @@ class Write(Enum):
     """It has replaced the file, and then started a program. A solver may read an input file with a fixed name."""
     READ_BACK = auto()
     """It or its program has written the file, and it has then read the file or passed it on."""
+    PRESUMED = auto()
+    """It has read a new version. Its program or compiled code has written some file, so probably this one."""
     APPENDED = auto()
-    """It has only appended. This also stands for a write of compiled code or of a program, whose kind is unknown."""
+    """It has only appended. A program may have done so too, and so may compiled code under a lock."""
     EDITED = auto()
-    """It has written the file after it had read it."""
+    """It has written the file after it had read it. Compiled code may have read any file that it writes."""
     FILLED = auto()
     """It has found the file missing and made it, as for a download. Several workers may do so."""
 
@@ -107,7 +111,9 @@ class FileWrites(NamedTuple):
 
 
 class ElementFiles:
-    """The files that one element has used so far. `since` is the time at which the worker has begun the map.
+    """The files that one element has used so far.
+
+    `since` is the time at which the worker has begun the map, and `began` is that time for the batch.
 
     Attributes
     ----------
@@ -117,8 +123,9 @@ class ElementFiles:
         The size of the files that Python has opened for reading.
     """
 
-    def __init__(self, paths: Paths, since: float) -> None:
+    def __init__(self, paths: Paths, since: float, began: float) -> None:
         self._paths = paths
+        self._began = began
         self._since = since
         self._inputs: Stamps = {}
         self._outputs: dict[str, Use] = {}
@@ -128,12 +135,12 @@ class ElementFiles:
         self._truncated: set[str] = set()
         self._appended: set[str] = set()
         self._read_back: set[str] = set()
+        self._used_after_change: set[str] = set()  # Python has not seen who has changed them
+        self._hashes: dict[str, bytes] = {}  # of the inputs that have appeared during the map
         self._before_program: set[str] = set()
         self._program_at = math.inf
         self._updated: dict[str, bytes] = {}  # the stamp before the first opening with a mode such as "r+"
-        self._of_rivals: dict[
-            str, bytes
-        ] = {}  # the content that another worker has given a file that was missing
+        self._of_rivals: dict[str, bytes] = {}  # the first content that was found in a file that was missing
         self._shared: set[str] = set()
         self._tables: dict[Table, bool] = {}
         self.created: set[str] = set()
@@ -156,8 +163,8 @@ class ElementFiles:
             use = Use.WRITTEN
         if use is Use.WRITTEN:
             self._truncated.add(path)
-        elif use in (Use.READ, Use.PASSED) and path in self._truncated and not os.path.isdir(name):
-            self._read_back.add(path)
+        elif use in (Use.READ, Use.PASSED):
+            self._note_reuse(path)
         if use in WRITES:
             self._add_output(use, path)
             return {}
@@ -170,15 +177,33 @@ class ElementFiles:
             self._inputs[entry] = self._stamp_input(entry)
         return {entry: self._inputs[entry]}
 
+    def _note_reuse(self, path: str) -> None:
+        """The element is about to use the content of a file. Notice if it may have written that content itself."""
+        entry = Use.PASSED, path
+        if path in self._truncated and not os.path.isdir(self._paths.whole(path)):
+            self._read_back.add(path)
+        elif entry in self._inputs and self._inputs[entry] not in (UNKNOWN, self._paths.stamp(entry).value):
+            self._used_after_change.add(path)
+        self._note_rival(path)
+
+    def _note_rival(self, path: str) -> None:
+        if path not in self._outputs and self._was_missing(path) and not self._of_rivals.get(path):
+            self._of_rivals[path] = self._content(path)
+
     def _stamp_input(self, entry: Entry) -> bytes:
         """Return the stamp of an input. If the file has only just changed, wait until a new write would be visible."""
+        use, path = entry
         stamp = self._paths.stamp(entry)
-        if entry[0] is Use.READ:
+        if use is Use.READ:
             self.read_bytes += stamp.size
-            # Only its time shows that a program has written a file with a fixed name.
-            is_new = self._program_at - FINE_TICK_S <= stamp.changed <= time.time()
-            if is_new and stamp.value != self._inputs.get((Use.STAT, entry[1])):
-                self._read_back.add(entry[1])
+            # Only its time shows that a program or `torch.save` has written a file. That time may be one tick early.
+            is_untested = stamp.value != self._inputs.get((Use.STAT, path))
+            earliest = min(self._began, self._program_at - FINE_TICK_S * is_untested)
+            if earliest <= stamp.changed <= time.time():
+                self._used_after_change.add(path)
+        # It may be a download. Closing a database here would release the locks of this process on it.
+        if stamp.changed > self._since and (Use.STAT, path) in self._inputs and path not in self._shared:
+            self._hashes.setdefault(path, self._hash(path))
         # Two writes within one tick of the clock get the same time.
         left = stamp.changed + FINE_TICK_S - time.time()
         # The time of the file is in the future, or its clock is too coarse to wait for.
@@ -192,8 +217,7 @@ class ElementFiles:
     def _add_output(self, use: Use, path: str) -> None:
         if not posix.access(self._paths.whole(path), os.F_OK):
             self.created.add(path)
-        elif path not in self._outputs and self._was_missing(path):
-            self._of_rivals[path] = self._content(path)
+        self._note_rival(path)
         if use is Use.UPDATED and path not in self._outputs:
             self._updated[path] = self._paths.stamp((Use.STAT, path)).value
         if self._outputs.get(path, Use.APPENDED) is Use.APPENDED:
@@ -230,49 +254,60 @@ class ElementFiles:
         self._tables[table] = is_dropped or self._tables.get(table, False)
         return table
 
-    def writes(self, stamps: Stamps) -> FileWrites | None:
+    def writes(self, stamps: Stamps, has_unseen_writes: bool) -> FileWrites | None:
         """Return None if the finished element has only read files."""
         # Only the stamps have the writes of compiled code. But they lack the files that were removed again.
         left = {path: stamp for (use, path), stamp in stamps.items() if use in WRITES}
+        reused = (
+            self._used_after_change.difference(self._truncated, self._updated) if has_unseen_writes else ()
+        )
         files = {}
-        for path in {*left, *self._outputs.copy(), *self._read_back} - self._of_log_handlers - self._shared:
+        for path in {*left, *self._outputs.copy(), *reused} - self._of_log_handlers - self._shared:
             is_read = path in self._read_back or (Use.READ, path) in self._inputs
             is_log = path.endswith(".log") and not is_read
             # Each iteration may touch the same empty file.
             is_empty = path in left and not (is_read or self._size(path))
             if is_of_user(path) and not (is_log or is_empty or left.get(path) in (FOLDER, IGNORED)):
-                files[path] = self._write_of(path)
+                files[path] = self._write_of(path, is_changed=path in left, is_reused=path in reused)
         return FileWrites(files, self._tables.copy()) if files or self._tables else None
 
-    def _write_of(self, path: str) -> tuple[Write, bytes | None]:
+    def _write_of(self, path: str, *, is_changed: bool, is_reused: bool) -> tuple[Write, bytes | None]:
         is_by_python = path in self._outputs
         if path in self._appended and path not in self._truncated:
             return Write.APPENDED, None
         if self._was_missing(path) and path not in self._removed:
-            is_fill = path in self._read_back or (
-                path not in self._appended and self._agrees_with_rival(path)
-            )
-            return Write.FILLED if is_fill else Write.EDITED, MISSING
-        if path in self._read_back:
+            return Write.FILLED if self._is_fill(path) else Write.EDITED, MISSING
+        if not is_by_python and f"{path}.lock" in self._outputs:
+            return Write.APPENDED, None
+        if path in self._read_back or (is_reused and is_changed):
             return Write.READ_BACK, None
-        if is_by_python and (seen := self._inputs.get((Use.READ, path)) or self._updated.get(path)):
+        if is_reused:
+            return Write.PRESUMED, None
+        if not is_by_python:
+            if self.has_program:
+                return Write.APPENDED, None
+            return Write.EDITED, self._inputs.get((Use.PASSED, path))
+        if seen := self._inputs.get((Use.READ, path)) or self._updated.get(path):
             return Write.EDITED, seen
-        if path in self._before_program:
-            return Write.BEFORE_PROGRAM, None
-        return Write.REPLACED if is_by_python else Write.APPENDED, None
+        return Write.BEFORE_PROGRAM if path in self._before_program else Write.REPLACED, None
 
     def _was_missing(self, path: str) -> bool:
         return MISSING in (self._inputs.get((Use.STAT, path)), self._inputs.get((Use.READ, path)))
 
-    def _agrees_with_rival(self, path: str) -> bool:
-        """A download has the same content in each worker, but a table of results has not. Each may be incomplete."""
-        if path not in self._of_rivals:
-            return True
-        own, other = self._content(path), self._of_rivals[path]
-        return own.startswith(other) or other.startswith(own)
+    def _is_fill(self, path: str) -> bool:
+        """Return whether a file that was missing is like a download, whose content is the same in each worker."""
+        if path not in self._outputs:
+            # A library such as PyArrow gets the path, and tests it before each write. Of a program, we see no rival.
+            first_use = next(use for use, used in self._inputs.copy() if used == path)
+            if first_use is Use.PASSED or self.has_program:
+                return False
+        other = self._of_rivals.get(path, b"")
+        own = other and self._content(path)
+        # Each of the two may be incomplete.
+        return path not in self._appended and (own.startswith(other) or other.startswith(own))
 
     def _content(self, path: str) -> bytes:
-        if self._size(path):
+        if self._size(path) and path not in self._shared:
             with contextlib.suppress(OSError), open(self._paths.whole(path), "rb") as file:
                 return file.read(_COMPARED_BYTES)
         return b""
@@ -286,6 +321,7 @@ class ElementFiles:
 
     def rename(self, source: str, target: str) -> None:
         """Record a rename. Programs often write a temporary file or folder, and then give it its final name."""
+        self._note_reuse(self._paths.short(source))
         self.remove(source)
         self.add(Use.WRITTEN, target)
         if os.path.isdir(source):
@@ -327,6 +363,9 @@ class ElementFiles:
         """Return the bytes by which each file has grown since the element first opened it for appending."""
         return {path: self._size(path) - before for path, before in self._sizes_of_logs.copy().items()}
 
+    def _hash(self, path: str) -> bytes:
+        return _BY_CONTENT.stamp((Use.STAT, self._paths.whole(path))).value
+
     def _size(self, path: str) -> int:
         return size_of(self._paths.whole(path))
 
@@ -351,7 +390,9 @@ class ElementFiles:
                 # Compiled code or a program may have written a file that it was given.
                 may_be_written = has_unseen_writes or (use is Use.PASSED and not is_opened)
                 if may_be_written and before not in (UNKNOWN, self._paths.stamp(entry).value):
-                    if has_unseen_writes or before == MISSING:
+                    # A slow worker may complete a download again, while this element writes other files.
+                    is_same = path in self._hashes and self._hashes[path] == self._hash(path)
+                    if (has_unseen_writes and not is_same) or before == MISSING:
                         outputs[path] = Use.UPDATED
                         continue
                     before = UNKNOWN

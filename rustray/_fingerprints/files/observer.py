@@ -17,6 +17,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from types import CodeType, FrameType
 from typing import NamedTuple
@@ -248,6 +249,7 @@ class BatchFiles:
         self._overlaps = overlaps
         self.observer = observer
         self.elements: dict[int, ElementFiles] = {}
+        self.new_files = partial(ElementFiles, observer.paths, observer.since, time.time())
         self._id = os.urandom(8)
         self._refused: dict[int, str] = {}
         # The background thread is measured first here, and last in `_unseen`, so that none of its reads is missed.
@@ -318,7 +320,7 @@ class BatchFiles:
             writes={
                 position: writes
                 for position, files in finished.items()
-                if (writes := files.writes(stamps[files]))
+                if (writes := files.writes(stamps[files], has_unseen_writes))
             },
         )
 
@@ -385,6 +387,7 @@ class Observation:
         self.note_rows = batch.note_rows
         self.listener: Callable[[Use, str], None] | None = None
         self._elements = batch.elements
+        self._new_files = batch.new_files
         self._folders = batch.folders
         self._unfinished = batch.unfinished
         self._position = position
@@ -392,7 +395,7 @@ class Observation:
     def files(self) -> ElementFiles:
         position = self._position()
         if position not in self._elements:
-            self._elements.setdefault(position, ElementFiles(self.observer.paths, self.observer.since))
+            self._elements.setdefault(position, self._new_files())
         return self._elements[position]
 
     def outputs(self) -> list[str]:

@@ -8,6 +8,7 @@ In a loop, each file is *ordered*, unless `--unordered` names it:
 A map promises no order. So there, and for an unordered file, only lost writes count:
 
 3. No two workers change the same version of a file. With a lock, each of them sees another version.
+   Workers may make a missing file together, unless their contents differ or a program makes it.
 4. No two workers use it as a scratch file, and no worker starts it anew while another one appends to it.
 5. No two machines append to their own copies of it.
 
@@ -31,6 +32,8 @@ from rustray._maps.records import Outcome, Piece, Refusal
 MAX_FILES = 200_000
 """The most paths to remember. Beyond it, the record starts again, so that its memory stays bounded."""
 _LOOKS = frozenset({Use.READ, Use.STAT, Use.PASSED})
+_OF_FILL = frozenset({Write.FILLED, Write.PRESUMED})
+"""The writers of a download, and those readers that could not know who has written it."""
 OWN_FILES = "Give each input its own file or folder, or its own chunks of a Zarr array."
 
 
@@ -88,8 +91,11 @@ class SharedFiles:
             if seen is not None:
                 other = self._editors.setdefault((path, seen), writer)
                 if other.worker != worker and Write.EDITED in (write, other.write):
-                    self._refuse(f"Several workers have changed the file {path} at the same time", OWN_FILES)
-            if write is not Write.FILLED and (path in self._writers or (Use.APPENDED, path) in stamps):
+                    self._refuse(
+                        f"Several workers have changed the file {path} at the same time",
+                        f"{OWN_FILES} Create a common file first, and change it only with the lock {path}.lock.",
+                    )
+            if write not in _OF_FILL and (path in self._writers or (Use.APPENDED, path) in stamps):
                 self._only_writes[path] = index, UNKNOWN
             elif left := stamps.get((Use.WRITTEN, path)) or stamps.get((Use.UPDATED, path)):
                 self._only_writes.setdefault(path, (index, None if write is Write.FILLED else left))
@@ -111,12 +117,14 @@ class SharedFiles:
                 )
 
     def _check_writers(self, path: str, index: int, writer: _Writer) -> None:
-        for other, other_index in self._writers.get(path, {}).items():
+        others = self._writers.get(path, {})
+        is_unexplained = all(known.write is Write.PRESUMED for known in (writer, *others))
+        for other, other_index in others.items():
             both = {writer.write, other.write}
             is_other_worker = other.worker != writer.worker
             # Only the user of a loop can say that no program reads the file.
             is_scratch = Write.READ_BACK in both or (Write.BEFORE_PROGRAM in both and self._unordered is None)
-            if is_scratch:
+            if is_scratch or is_unexplained:
                 if is_other_worker:  # a file such as f"{os.getpid()}.tmp" belongs to one worker
                     self._refuse(f"Several workers have written and then used the file {path}", OWN_FILES)
             elif (
@@ -128,9 +136,7 @@ class SharedFiles:
                     f"One worker has started the file {path} anew, and another has appended to it",
                     "Create the file and its header first.",
                 )
-            elif (
-                both != {Write.FILLED} and (is_other_worker or index < other_index) and self._is_ordered(path)
-            ):
+            elif not both <= _OF_FILL and (is_other_worker or index < other_index) and self._is_ordered(path):
                 self._refuse(
                     f"Several iterations have written the file {path} without their order",
                     f"{OWN_FILES} To append rows in order, do so in the body, and set the path above the loop. "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import ctypes
 import logging
 import os
 import sqlite3
@@ -12,10 +13,13 @@ from array import array
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
+from pyarrow import parquet
 
 from rustray._fingerprints.files.events import observe_tables
 from rustray._fingerprints.files.observer import BatchFiles, Observer
+from rustray._fingerprints.files.stamps import FINE_TICK_S
 from rustray._maps.job import events
 from rustray._maps.job.core import MapCore, Phase
 from rustray._maps.job.shared_files import SharedFiles
@@ -39,6 +43,20 @@ def sql(script: str, file: str = "db") -> None:
         connection.executescript(script)
 
 
+def write_table(path: str, value: int) -> None:
+    """PyArrow passes the path through Python, and opens it in C++. The pause gives each version its own time."""
+    time.sleep(FINE_TICK_S)
+    parquet.write_table(pa.table({"x": [value]}), path)
+
+
+def write_in_c(path: str) -> None:
+    """Python sees nothing of this, as for `torch.save`."""
+    time.sleep(2 * FINE_TICK_S)
+    file = ctypes.CDLL(None).creat(path.encode(), 0o600)
+    os.write(file, os.urandom(50).hex().encode())
+    os.close(file)
+
+
 @pytest.fixture(autouse=True)
 def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
@@ -48,6 +66,7 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def outcome_of(body: str, index: int, on_rows: Any = None, **names: object) -> Outcome:
     names |= {"write": write, "read": lambda path: Path(path).read_text(), "sql": sql, "Path": Path}
+    names |= {"write_table": write_table, "read_table": parquet.read_table, "write_in_c": write_in_c}
     files = BatchFiles(Observer(is_copy=False, waits=False), on_rows=on_rows)
     with files.element(lambda: 0):
         exec(body, {"i": index, "os": os, "logging": logging, "time": time, **names})
@@ -89,6 +108,18 @@ def run(
         ("write('cache/a'); read('cache/a')", "then used the file cache/a"),
         ("write('job.log'); read('job.log')", "then used the file job.log"),
         ("os.system('echo 1 > $(echo out)'); read('out')", "then used the file out"),
+        (
+            "os.system('sleep 0.02; echo 1 > $(echo out)'); os.stat('out'); read('out')",
+            "then used the file out",
+        ),
+        (
+            "os.system(f'sleep 0.02; echo {i} > out'); os.system('cksum out > /dev/null')",
+            "then used the file out",
+        ),
+        ("write_table('t', i); read_table('t')", "then used the file t"),
+        ("write_table('t', i); read_table('t'); os.remove('t')", "then used the file t"),
+        ("write_in_c('t'); read('t')", "then used the file t"),
+        ("write('t'); os.rename('t', f'{i}')", "then used the file t"),
         ("sql('insert into t values (1)' if i else 'drop table t; create table t (x)')", "dropped"),
     ],
 )
@@ -145,6 +176,59 @@ def test_two_changes_of_one_version_lose_a_write_also_in_a_map() -> None:
 def test_workers_may_make_a_missing_file_if_they_agree(content: str, is_refused: bool, kind: MapKind) -> None:
     outcomes = overlapping("os.path.exists('grid')", f"Path('grid').write_text({content})")
     assert bool(refusal_of(*outcomes, kind=kind)) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("test", "use"),
+    [
+        ("os.path.exists('t')", "Path('t').write_text(str(VALUE)); read('t')"),
+        ("os.path.exists('t')", "write_table('t', VALUE); read_table('t')"),
+    ],
+)
+@pytest.mark.parametrize("kind", [LOOP, MAP])
+def test_reading_a_file_back_does_not_make_it_a_download(test: str, use: str, kind: MapKind) -> None:
+    assert refusal_of(*overlapping(test, use.replace("VALUE", "i")), kind=kind)
+    os.remove("t")
+    assert not refusal_of(*overlapping(test, use.replace("VALUE", "7")), kind=kind)
+
+
+@pytest.mark.parametrize(
+    ("test", "use"),
+    [
+        ("os.path.exists(os.path.expanduser('t'))", "write_in_c('t')"),  # as pandas does
+        ("if os.path.exists('t'): os.remove('t')", "os.system(f'echo {i} > $(echo t)'); read('t')"),
+    ],
+)
+def test_a_scratch_file_is_refused_also_if_all_workers_find_it_missing(test: str, use: str) -> None:
+    assert "at the same time" in refusal_of(*overlapping(test, use), kind=MAP)
+
+
+def test_compiled_code_needs_a_lock_to_change_a_common_file() -> None:
+    write_table("t", 9)
+    update = "os.path.expanduser('t')", "write_in_c('t')"
+    assert "the lock t.lock" in refusal_of(*overlapping(*update), kind=MAP)
+    write_table("t", 9)
+    assert not refusal_of(*overlapping("read_table('t')", "write('t.lock'); write_table('t', i)"), kind=MAP)
+
+
+@pytest.mark.parametrize("kind", [LOOP, MAP])
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_the_readers_of_a_download_may_write_other_files(kind: MapKind, is_repeated: bool) -> None:
+    fills = []
+
+    def download() -> None:
+        time.sleep(2 * FINE_TICK_S)
+        fill = "os.path.exists('grid'); write('.part'); os.rename('.part', 'grid')"
+        fills.append(contextvars.Context().run(outcome_of, fill, 0))
+
+    def download_again() -> None:
+        time.sleep(FINE_TICK_S)
+        contextvars.Context().run(os.utime, "grid")
+
+    body = f"download(); os.path.exists('grid'); read('grid'); {is_repeated} and again(); write_in_c('own')"
+    reader = outcome_of(body, 1, download=download, again=download_again)
+    assert not refusal_of((0, fills[0]), (1, reader), kind=kind)
+    assert not refusal_of((1, reader), (0, fills[0]), kind=kind)
 
 
 @pytest.mark.parametrize(("writer", "reader"), [(0, 1), (1, 0)])
