@@ -51,7 +51,7 @@ def add_commands(parser: Parser) -> None:
         "logs", run_logs, "Print the logs of a cluster's heads and nodes on this machine."
     )
     add_name(logs)
-    logs.add_argument("--process", metavar="PROCESS", help="only the head or node with this name or pid")
+    logs.add_option("--process", "PROCESS", "only the head or node with this name or pid")
     logs.add_argument(
         "-n",
         "--lines",
@@ -73,21 +73,12 @@ def add_commands(parser: Parser) -> None:
     scale.rest = "passed_on"
     scale.set_defaults(passed_on=[])
     scale.add_argument("nodes", type=int, nargs="?", metavar="NODES", help="the new number of nodes")
-    scale.add_argument(
-        "--name", metavar="NAME", help="the cluster's name (default: RUSTRAY_ADDRESS, or the newest cluster)"
-    )
+    scale.add_option("--name", "NAME", "the cluster's name (default: RUSTRAY_ADDRESS, or the newest cluster)")
     scale.add_flag("--force", "allow 0 nodes, which disconnects programs on this machine")
-    scale.add_argument(
-        "--on",
-        default="",
-        metavar="WHERE",
-        help="slurm, ssh:HOST,HOST, or a launcher in config.toml",
-    )
-    scale.add_argument("--min", type=int, metavar="N", help="with --on: keep at least N nodes (default 0)")
-    scale.add_argument("--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait")
-    scale.add_argument(
-        "--node-idle", metavar="TIME", help="with --on: release a node after this idle time (default 5m)"
-    )
+    scale.add_option("--on", "WHERE", "slurm, ssh:HOST,HOST, or a launcher in config.toml", default="")
+    scale.add_option("--min", "N", "with --on: keep at least N nodes (default 0)", type=int)
+    scale.add_option("--max", "N", "with --on: start up to N nodes while tasks wait", type=int)
+    scale.add_option("--node-idle", "TIME", "with --on: release a node after this idle time (default 5m)")
     scale.add_flag("--show-script", "with --on: print the job script and start nothing")
 
 
@@ -104,7 +95,7 @@ def run_list(options: argparse.Namespace) -> int:
     if options.json:
         print(json.dumps([cluster.row() for cluster in clusters], indent=2))
     elif clusters:
-        rows = [dict([("name", cluster.name), *cluster.details()]) for cluster in clusters]
+        rows = [{"name": cluster.name, **cluster.details()} for cluster in clusters]
         print(Table(rows, {field: Column(field) for field in rows[0]}))
     else:
         print("No cluster is running.")
@@ -184,7 +175,7 @@ def run_stop(options: argparse.Namespace) -> int:
 def _print_stopped(stopped: Sequence[Process], killed: Sequence[Process], of_cluster: str = "") -> int:
     for process in killed:
         print(f"Process {process.pid} ({process.name}) did not stop in time and was killed.")
-    heads = sum(process.role == "head" for process in stopped)
+    heads = len(registry.heads_in(stopped))
     counts = [
         counted(count, word) for count, word in ((heads, "head"), (len(stopped) - heads, "node")) if count
     ]
@@ -208,4 +199,4 @@ def _choose(address: str | None) -> list[Process]:
             names = "; ".join(sorted(clusters))
             raise OptionError(f"Several clusters are running: {names}. Give a name, --address or --all.")
         chosen = [process for group in clusters.values() for process in group]
-    return [process for process in chosen if process.is_running]
+    return registry.running_in(chosen)

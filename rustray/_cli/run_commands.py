@@ -64,11 +64,11 @@ def add_commands(parser: Parser) -> None:
     cancel.add_argument("name", metavar="NAME|ID", help="as 'rustray runs' lists it")
 
     for command in runs, cancel:
-        command.add_argument(
+        command.add_option(
             "--address",
+            "ADDRESS",
+            "ssh://HOST, or a cluster's name or HOST:PORT (default: all clusters on this machine)",
             default="",
-            metavar="ADDRESS",
-            help="ssh://HOST, or a cluster's name or HOST:PORT (default: all clusters on this machine)",
         )
 
 

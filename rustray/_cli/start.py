@@ -58,73 +58,64 @@ def add_commands(parser: Parser) -> None:
     start.add_argument(
         "--name", help="the cluster's name on this machine (default: 'default'; with --head, a free name)"
     )
-    start.add_argument(
-        "--nodes", type=int, metavar="N", help="the number of nodes of a whole cluster (default 1)"
-    )
-    start.add_argument("--num-cpus", type=float, metavar="N", help="CPUs of each node (default: all)")
-    start.add_argument("--num-gpus", type=float, metavar="N", help="GPUs of each node (default: all)")
-    start.add_argument(
-        "--resources", metavar="JSON", help="custom resources of the node, for example '{\"disk\": 2}'"
-    )
-    start.add_argument(
-        "--labels", default="", metavar="KEY=VALUE,...", help="labels of the node, for label selectors"
-    )
-    start.add_argument(
+    start.add_option("--nodes", "N", "the number of nodes of a whole cluster (default 1)", type=int)
+    start.add_option("--num-cpus", "N", "CPUs of each node (default: all)", type=float)
+    start.add_option("--num-gpus", "N", "GPUs of each node (default: all)", type=float)
+    start.add_option("--resources", "JSON", "custom resources of the node, for example '{\"disk\": 2}'")
+    start.add_option("--labels", "KEY=VALUE,...", "labels of the node, for label selectors", default="")
+    start.add_option(
         "--object-store-memory",
-        metavar="SIZE",
-        help="shared memory for objects, such as 2GB (default: 30 %% of the machine's memory)",
+        "SIZE",
+        "shared memory for objects, such as 2GB (default: 30 %% of the machine's memory)",
     )
-    start.add_argument(
+    start.add_option(
         "--object-spilling-directory",
+        "DIR",
+        "a folder for objects that do not fit into shared memory (default: a temporary folder)",
         default="",
-        metavar="DIR",
-        help="a folder for objects that do not fit into shared memory (default: a temporary folder)",
     )
     start.add_argument(
         "--host",
         help="the address to listen on (default for a head: 127.0.0.1, which only this machine can reach; for a node: "
         "the address that the head can reach)",
     )
-    start.add_argument(
+    start.add_option(
         "--port",
-        type=int,
-        metavar="N",
-        help=f"the port to listen on (default for a head: {DEFAULT_PORT}; for a node: any). "
+        "N",
+        f"the port to listen on (default for a head: {DEFAULT_PORT}; for a node: any). "
         "With several heads, each head also uses the next port",
+        type=int,
     )
-    start.add_argument(
+    start.add_option(
         "--heads",
-        metavar="N|HOST:PORT,...",
-        help="the heads of the cluster: 1, or 3 to survive the loss of one (default 1). With --head, the addresses of "
+        "N|HOST:PORT,...",
+        "the heads of the cluster: 1, or 3 to survive the loss of one (default 1). With --head, the addresses of "
         "all 3 or 5 heads, including this one; use the same list for each head",
     )
-    start.add_argument(
+    start.add_option(
         "--token-file",
-        metavar="FILE",
-        help="a file with the cluster's token, which only you can read (default: RUSTRAY_TOKEN; a new cluster "
+        "FILE",
+        "a file with the cluster's token, which only you can read (default: RUSTRAY_TOKEN; a new cluster "
         "creates a token)",
     )
-    start.add_argument(
+    start.add_option(
         "--tls-dir",
-        metavar="DIR",
-        default="",
-        help="a folder with certificates from 'rustray certs' (default: RUSTRAY_TLS_DIR; a cluster for this "
+        "DIR",
+        "a folder with certificates from 'rustray certs' (default: RUSTRAY_TLS_DIR; a cluster for this "
         "machine creates its own)",
+        default="",
     )
     start.add_flag(
         "--insecure",
         "use no TLS, so that other users of the network or of this machine can get the token",
     )
-    start.add_argument(
-        "--storage",
-        metavar="DIR",
-        default="",
-        help="a folder for the head's state, which survives 'rustray stop'",
+    start.add_option(
+        "--storage", "DIR", "a folder for the head's state, which survives 'rustray stop'", default=""
     )
-    start.add_argument(
+    start.add_option(
         "--idle",
-        metavar="TIME",
-        help="stop the cluster when no program has used it for this time, such as 2h, and its results are on disk",
+        "TIME",
+        "stop the cluster when no program has used it for this time, such as 2h, and its results are on disk",
     )
     start.add_flag(
         "--block",
@@ -201,23 +192,21 @@ def _drain(started: Sequence[processes.StartedProcess]) -> None:
             process.process.send_signal(signal.SIGUSR2)
 
 
-def wait(
-    started: Sequence[processes.StartedProcess], parent: int, head_timeout: float = HEAD_TIMEOUT_S
-) -> int:
+def wait(started: Sequence[processes.StartedProcess], parent: int) -> int:
     """Wait until a process ends, or until `parent` ends. Return the exit status of this command.
 
     The status is 0 after a requested end: a drained node, or `rustray stop`.
     """
     survives_parent = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN  # started with nohup
-    deadline = time.monotonic() + head_timeout
+    deadline = time.monotonic() + HEAD_TIMEOUT_S
     while survives_parent or os.getppid() == parent:
         for process in started:
             if (status := process.process.poll()) is not None:
                 return 1 if status else 0
         if _has_head(started[-1]):
-            deadline = time.monotonic() + head_timeout
+            deadline = time.monotonic() + HEAD_TIMEOUT_S
         elif time.monotonic() > deadline:
-            echo(f"No head has answered for {short_duration(head_timeout)}")
+            echo(f"No head has answered for {short_duration(HEAD_TIMEOUT_S)}")
             return 1
         time.sleep(POLL_S)
     return 0
@@ -411,8 +400,8 @@ def _existing_certificates(token: str, heads: Sequence[str], storage: str) -> Ce
 
 def _check_not_running(host: str, port: int) -> None:
     wanted = join_address(host, port)
-    for process in registry.processes():
-        if process.role == "head" and process.address in (wanted, reachable_address(wanted)):
+    for process in registry.heads_in(registry.processes()):
+        if process.address in (wanted, reachable_address(wanted)):
             raise ClusterStartError(
                 f"A head is already running at {process.address} (process {process.pid}). To stop it: rustray stop "
                 f"--address {process.address}. To start another cluster, give another --port."

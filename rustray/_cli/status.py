@@ -94,7 +94,7 @@ def run(options: argparse.Namespace) -> int:
         group = registry.clusters().get(title, ())
     name = title if registry.is_name(title) else ""
     token_file = registry.token_file(group) or os.path.join(node.folder, CONNECTION_FILE)
-    head_pids = {process.address: process.pid for process in group if process.role == "head"}
+    head_pids = {process.address: process.pid for process in registry.heads_in(group)}
     tls_folder = registry.tls_folder([*group, node])
     if options.json:
         local = {"head_pids": head_pids, "token_file": token_file, "tls_dir": tls_folder}

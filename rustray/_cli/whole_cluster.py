@@ -33,7 +33,7 @@ def start_whole_cluster(options: argparse.Namespace, node: registry.NodeTemplate
     nodes = 1 if options.nodes is None else options.nodes
     check_counts(heads, nodes)
     # The name may also belong to a notebook's own cluster. Then `start` refuses it.
-    is_running = any(process.role == "head" for process in registry.clusters().get(name, ()))
+    is_running = registry.heads_in(registry.clusters().get(name, ()))
     # An interrupted start stops its processes.
     with signal_handlers({signal.SIGTERM: signal.default_int_handler}):
         if not is_running:

@@ -102,7 +102,7 @@ class Method(NamedTuple):
                 return cls(num_returns_of(None, function)).changed(options)
             del parameters[0]  # self or cls
             least = max(0, least - 1)
-            most = most - 1
+            most -= 1
         kinds = {parameter.name: int(parameter.kind) for parameter in parameters}
         optional = tuple(
             parameter.name for parameter in parameters if parameter.default is not parameter.empty

@@ -15,6 +15,7 @@ from rustray._base.wire.messages.client_node import (
     MapSegment,
     Seal,
     SegmentOpened,
+    Unmap,
 )
 from rustray._base.wire.messages.specs import Location
 from rustray._client import clock
@@ -216,9 +217,9 @@ class Blocks:
                     Mapping(reply.fd, reply.response.size).close()
         return mapping
 
-    def on_unmap(self, segment: int) -> None:
+    def on_unmap(self, message: Unmap) -> None:
         with self._lock:
-            mapping = self._mappings.pop(segment, None)
+            mapping = self._mappings.pop(message.segment, None)
         if mapping is not None:
             mapping.close()
 

@@ -32,7 +32,7 @@ from rustray._base.model.descriptions import Description
 from rustray._base.model.inspection import Inspection
 from rustray._base.text import text_of
 from rustray._base.text.code import ErrorKind, kind_of, line_of, short_traceback
-from rustray._base.wire.messages.client_node import TaskDescribed
+from rustray._base.wire.messages.client_node import DescribeTask, TaskDescribed
 from rustray._base.wire.messages.queries import CompleteDescription, InspectWorker, ReportErrors
 from rustray._client import clock
 from rustray._client.inputs import input_of
@@ -80,8 +80,8 @@ class TaskDescriber:
         taken = [task for target in self._targets() for task in target.unfinished()]
         return [*taken, *self._tasks.arguments.waiting.values()]
 
-    def on_explain(self, token: int, number: int) -> None:
-        self._link.send(TaskDescribed(token, self.of_number(number)))
+    def on_explain(self, request: DescribeTask) -> None:
+        self._link.send(TaskDescribed(request.token, self.of_number(request.number)))
 
     def of_ref(self, ref: ObjectRef) -> Description:
         return self.of_entry(ref._entry)

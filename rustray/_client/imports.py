@@ -101,9 +101,8 @@ def _origins(variables: dict[str, object]) -> Iterator[str]:
     """Yield the module that each value comes from."""
     for value in list(variables.values()):
         if issubclass(type(value), ModuleType):
-            yield str(
-                object.__getattribute__(value, "__dict__").get("__name__")
-            )  # without loading a lazy module
+            # A plain look-up would load a lazy module.
+            yield str(object.__getattribute__(value, "__dict__").get("__name__"))
         else:
             is_definition = issubclass(type(value), type | FunctionType)
             yield str(getattr(value if is_definition else type(value), "__module__", ""))

@@ -11,12 +11,13 @@ import pickle
 import socket
 import threading
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import dropwhile
 from weakref import WeakValueDictionary
 
 from rustray._base import logs
 from rustray._base.advice import advise
+from rustray._base.entity import entity
 from rustray._base.errors import InfeasibleError, error_packing
 from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import NO_NODE, ClientNumber, LeaseNumber, NodeNumber, node_of
@@ -26,9 +27,12 @@ from rustray._base.text import byte_size, counted
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid
 from rustray._base.wire.messages.client_node import (
+    ClassInfeasible,
     KillWorker,
     LeaseJobChanged,
+    LeaseLost,
     MemoryLimited,
+    NewLease,
     ReturnLease,
     TasksWithdrawn,
     WithdrawTasks,
@@ -92,7 +96,7 @@ def max_leases() -> int:
     return (limit - max(MIN_SPARE_FILES, limit // 4)) // FILES_PER_LEASE
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class ClientLease:
     """The permission to run tasks of one scheduling class on one worker."""
 
@@ -315,19 +319,10 @@ class LeaseManager:
 
     # -- messages from the node ------------------------------------------------------------------------
 
-    def on_lease(
-        self,
-        key: bytes,
-        number: LeaseNumber,
-        worker: ClientNumber,
-        socket_fd: int,
-        page_fd: int,
-        job_time: JobTime | None = None,
-        *,
-        slurm_job: str = "",
-    ) -> None:
+    def on_lease(self, new: NewLease, socket_fd: int, page_fd: int) -> None:
         """The node grants a lease. The descriptors are a socket to the worker and the worker's page."""
-        target = self.cache.get(key)
+        number = new.lease
+        target = self.cache.get(new.key)
         if target is None:  # the class was forgotten before the lease arrived
             os.close(socket_fd)
             os.close(page_fd)
@@ -336,18 +331,18 @@ class LeaseManager:
         connection = Connection(socket.socket(fileno=socket_fd), ToSubmitter)
         page = LeasePage.received(page_fd)
         lease = ClientLease(
-            id=number,
-            target=target,
-            worker=worker,
-            connection=connection,
-            page=page,
-            next_number=self._link.next_number(),
-            to_node=self.send,
-            project=self.tasks.project,
+            number,
+            target,
+            new.worker,
+            connection,
+            page,
+            self._link.next_number(),
+            self.send,
+            self.tasks.project,
         )
-        logs.debug("lease %d: received for %s(), with worker %d", number, target.name, worker)
-        lease.job_time = job_time
-        lease.slurm_job = slurm_job
+        logs.debug("lease %d: received for %s(), with worker %d", number, target.name, new.worker)
+        lease.job_time = new.job_time
+        lease.slurm_job = new.slurm_job
         with self.lock:
             self._leases[number] = lease
             target.leases.append(lease)
@@ -375,7 +370,7 @@ class LeaseManager:
             f"{target.name}() uses only {counted(len(target.leases), 'worker')}, because a process may open only "
             f"{file_limit():,} files. To use more workers, raise 'ulimit -n' before you start the cluster and Python."
         )
-        advise(text, write=lambda line: self._on_output(target.queue[0], Printed("stderr", line), ""))
+        self._advise(target.queue[0], text)
 
     def on_revoke(self, number: int) -> None:
         """The node wants the worker back. The running task ends first, and tasks that have not started come back."""
@@ -420,19 +415,19 @@ class LeaseManager:
                 lease.state = OPEN
                 lease.target.dispatch()
 
-    def on_infeasible(self, key: bytes, text: str) -> None:
+    def on_infeasible(self, message: ClassInfeasible) -> None:
         """No node can ever run tasks of this class.
 
         Waiting tasks fail. Later tasks ask again, because nodes may join.
         """
-        target = self.cache.get(key)
+        target = self.cache.get(message.key)
         if target is None:
             return
         with self.lock:
             tasks = target.take_all()
             target.lower_demand()
             for task in tasks:
-                error = InfeasibleError(f"{task.target.name}() can never be scheduled: {text}")
+                error = InfeasibleError(f"{task.target.name}() can never be scheduled: {message.reason}")
                 self.tasks.fail(task, error_packing.pack_system_error(error))
 
     def on_memory_limited(self, message: MemoryLimited) -> None:
@@ -450,7 +445,7 @@ class LeaseManager:
                 f"{target.name}() needs about {byte_size(message.memory)}, so {count} "
                 f"{'runs' if count == 1 else 'run'} at a time instead of {min(message.slots, count + target.queued)}."
             )
-            advise(text, write=lambda line: self._on_output(target.queue[0], Printed("stderr", line), ""))
+            self._advise(target.queue[0], text)
 
     def on_withdrawn(self, message: TasksWithdrawn) -> None:
         with self.lock:
@@ -458,28 +453,21 @@ class LeaseManager:
                 behind = list(dropwhile(lambda number: number != message.started, lease.in_flight))[1:]
                 self._on_messages(lease, [TasksDone(message.answers, 0.0), TasksReturned(behind)])
 
-    def on_lease_lost(
-        self,
-        number: int,
-        kind: ExitKind,
-        text: str,
-        position: Position | None = None,
-        answers: Sequence[TaskAnswer] = (),
-    ) -> None:
+    def on_lease_lost(self, loss: LeaseLost) -> None:
         """The worker has died. `kind` and `text` are the reason."""
         with self.lock:
-            lease = self._leases.get(number)
+            lease = self._leases.get(loss.lease)
             if lease is None:
                 return
             # Results that the worker sent before its death are valid. The end of the stream may never come, because a
             # process that a task has started may have inherited the socket.
-            if messages := [
-                *lease.connection.receive_rest(),
-                *([TasksDone([*answers], 0.0)] if answers else ()),
-            ]:
+            messages = lease.connection.receive_rest()
+            if loss.answers:
+                messages.append(TasksDone(loss.answers, 0.0))
+            if messages:
                 self._on_messages(lease, messages)
-            if number in self._leases:
-                self._on_worker_died(lease, kind, text, position)
+            if loss.lease in self._leases:
+                self._on_worker_died(lease, loss.kind, loss.reason, loss.position)
 
     # -- messages from a worker ------------------------------------------------------------------------
 
@@ -637,7 +625,11 @@ class LeaseManager:
                 f"The worker that ran {name}() {cause}. The task runs again, and may repeat its writes. "
                 "To prevent this, set max_retries=0."
             )
-            advise(text, write=lambda line: self._on_output(task, Printed("stderr", line), ""))
+            self._advise(task, text)
+
+    def _advise(self, task: Task, text: str) -> None:
+        """Show advice where the output of a task goes."""
+        advise(text, write=lambda line: self._on_output(task, Printed("stderr", line), ""))
 
     # A client offers an idle lease by lowering its demand below the number of its leases. The scheduler takes such
     # leases first when other classes or clients need workers. Meanwhile the client can still use the lease.

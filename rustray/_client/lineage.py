@@ -19,9 +19,10 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import NamedTuple
 
+from rustray._base.entity import entity
 from rustray._base.wire.messages.specs import Location
 from rustray._base.wire.messages.tasks import NeededResult, Selected, Stored
 from rustray._client.borrowing import Sharing
@@ -52,7 +53,7 @@ class Recoverable(NamedTuple):
     position: int  # among the results of its task
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class Recipe:
     """All that is needed to run a task again."""
 

@@ -86,7 +86,6 @@ class NodeBackend:
         on = self._handle.on
         leases = self.leases
         actors = session.actors
-        on(client_node.Welcome, self._on_welcome)
         on(
             client_node.OtherBuild,
             lambda other: session.end(VersionMismatchError(builds.with_remedy(other.reason, "program"))),
@@ -97,31 +96,13 @@ class NodeBackend:
             lambda message: session.head.on_lost(message.seconds, message.reason, message.heads),
         )
         on(client_node.HeadFound, lambda _message: session.head.on_found())
-        on(client_node.NodeJoined, lambda _message: session.head.on_node_joined())
         on(client_node.Answer, requests.on_response)
-        on(client_node.AskDriver, self._on_question)
-        on(client_node.NewLease, self._on_lease)
         on(client_node.Revoke, lambda message: leases.on_revoke(message.lease))
-        on(client_node.MemoryLimited, leases.on_memory_limited)
-        on(client_node.ClassInfeasible, lambda message: leases.on_infeasible(message.key, message.reason))
-        on(
-            client_node.LeaseLost,
-            lambda message: leases.on_lease_lost(
-                message.lease, message.kind, message.reason, message.position, message.answers
-            ),
-        )
-        on(client_node.LeaseJobChanged, leases.on_job_changed)
-        on(client_node.TasksWithdrawn, leases.on_withdrawn)
         on(client_node.LeasePaused, lambda message: leases.on_suspended(message.lease, message.suspended))
-        on(
-            client_node.DescribeTask,
-            lambda message: session.describer.on_explain(message.token, message.number),
-        )
         on(client_node.CancelRun, lambda message: session.runs.stop(message.id))
         on(client_node.CancelElement, lambda message: session.runs.skip(message.id, message.element))
         on(client_node.Allocated, requests.on_response)
         on(client_node.SegmentOpened, lambda opened: requests.on_response(opened, self.take_fd()))
-        on(client_node.Unmap, lambda message: self.blocks.on_unmap(message.segment))
         on(
             client_node.ObjectValue,
             lambda message: objects.on_object(message.object, message.status, message.payload),
@@ -131,19 +112,26 @@ class NodeBackend:
             lambda message: objects.on_object(message.object, BLOCK, message.location),
         )
         on(client_node.NoSpace, lambda message: objects.on_no_space(message.object, message.error))
-        on(client_node.ObjectsFreed, lambda message: self._on_freed(message.objects))
         on(client_node.RecoverObject, lambda message: tasks.on_recover(message.object))
-        on(
-            client_node.CancelObject,
-            lambda message: tasks.on_cancel(message.object, message.force, message.recursive),
-        )
-        on(client_node.ActorConnected, self._on_actor_connected)
-        on(client_node.ActorRestarting, actors.on_restarting)
-        on(client_node.CallOverdue, actors.on_overdue)
-        on(client_node.ActorDead, actors.on_dead)
-        on(
-            client_node.ActorLog,
-            lambda log: session.output.take(None, log.notice, log.name),
+        on(client_node.ActorLog, lambda log: session.output.take(None, log.notice, log.name))
+        self._handle.add(
+            session.head.on_node_joined,
+            session.describer.on_explain,
+            self.blocks.on_unmap,
+            tasks.on_cancel,
+            self._on_freed,
+            leases.on_lease_lost,
+            leases.on_infeasible,
+            self._on_welcome,
+            self._on_question,
+            self._on_lease,
+            leases.on_memory_limited,
+            leases.on_job_changed,
+            leases.on_withdrawn,
+            self._on_actor_connected,
+            actors.on_restarting,
+            actors.on_overdue,
+            actors.on_dead,
         )
         session.on_end.append(lambda: self._welcome.settle(None))
         session.reactor.add(self.connection, self._on_messages, self._on_closed)
@@ -182,44 +170,31 @@ class NodeBackend:
         self._welcome.settle(None)
 
     def _on_question(self, ask: client_node.AskDriver) -> None:
+        def reply(value: object, error: bytes | None = None) -> None:
+            self.send(client_node.DriverAnswer(ask.client, client_node.Answer(ask.request, value, error)))
+
         def answer() -> None:
             try:
-                self._session.questions(
-                    ask.query,
-                    lambda value: self.send(
-                        client_node.DriverAnswer(ask.client, client_node.Answer(ask.request, value))
-                    ),
-                )
+                self._session.questions(ask.query, reply)
             except Exception as error:
-                if isinstance(error, RustRayError):
-                    reason = error
-                else:
-                    reason = SessionError(f"{type(error).__name__}: {error}")
-                self.send(
-                    client_node.DriverAnswer(
-                        ask.client,
-                        client_node.Answer(ask.request, error=error_packing.pack_system_error(reason)),
-                    )
+                reason = (
+                    error
+                    if isinstance(error, RustRayError)
+                    else SessionError(f"{type(error).__name__}: {error}")
                 )
+                reply(None, error_packing.pack_system_error(reason))
 
         threading.Thread(target=answer, name=f"rustray-{type(ask.query).__name__}", daemon=True).start()
 
     def _on_lease(self, new: client_node.NewLease) -> None:
-        self.leases.on_lease(
-            new.key,
-            new.lease,
-            new.worker,
-            self.take_fd(),
-            self.take_fd(),
-            new.job_time,
-            slurm_job=new.slurm_job,
-        )
+        self.leases.on_lease(new, self.take_fd(), self.take_fd())
 
     def _on_actor_connected(self, message: client_node.ActorConnected) -> None:
         self._session.actors.on_channel(message.actor, message.worker, self.take_fd(), self.take_fd())
 
-    def _on_freed(self, oids: list[bytes]) -> None:
-        for oid in oids:
+    def _on_freed(self, message: client_node.ObjectsFreed) -> None:
+
+        for oid in message.objects:
             if not self._session.actors.on_freed(oid):
                 self._session.tasks.on_freed(oid)
         self._session.objects.flush_releases()  # the arguments of their tasks, which may free further arguments

@@ -431,7 +431,7 @@ class HeadContact:
         self.lost_since = None
         self.joins += 1
 
-    def on_node_joined(self) -> None:
+    def on_node_joined(self, _message: client_node.NodeJoined) -> None:
         self.joins += 1
 
     def notify_waits(self, now: float, since: float) -> None:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 import rustray._pickling as serialization
 from rustray._base import logs
+from rustray._base.entity import entity
 from rustray._base.errors import TaskTimeoutError
 from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.metrics.histogram import Histogram
@@ -67,7 +68,7 @@ def wake_all(waiters: Iterable[Callable[[], object]]) -> None:
         raise first
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class Entry:
     """One object, as this process knows it. `owned` is True if this process has submitted the task or put the value."""
 
@@ -192,7 +193,7 @@ class LostWorker(NamedTuple):
     with_node: bool
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class Task:
     """A call of a remote function or of an actor's method.
 
@@ -339,7 +340,7 @@ def returns_of(num_returns: int | str, ahead: int | None) -> Returns:
     return Streamed(gathered=True) if num_returns == "dynamic" else Streamed(ahead=max(0, ahead or 0))
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class TaskMetrics:
     """The owner's counters for one function or actor method. See `metrics.functions.OwnerMetrics`."""
 
@@ -362,9 +363,6 @@ class TaskMetrics:
         waits, waited = self.waits.take()
         taken = OwnerMetrics(
             name,
-            waiting=0,
-            running={},
-            suspended={},
             waits=waits,
             waited=waited,
             failed=self.failed,
@@ -600,7 +598,7 @@ class OwnActor(NamedTuple):
     spec: ActorSpec
 
 
-@dataclass(eq=False, slots=True)
+@entity
 class WorkerHooks:
     """The functions and the state that a worker process adds to its session. A driver uses the defaults.
 

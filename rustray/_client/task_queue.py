@@ -10,11 +10,11 @@ from __future__ import annotations
 import heapq
 from collections import Counter, defaultdict, deque
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from rustray._base import logs
+from rustray._base.entity import entity
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_NODE, LeaseNumber, NodeNumber, owner_node_of
 from rustray._base.wire.messages.client_node import NeedLeases, PrefetchOn
@@ -341,7 +341,7 @@ NOTABLE = 0.2
 """The relative change of the mean run time that justifies another report."""
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class RunTimes:
     """The run times of one scheduling class: an estimate for the client, and measurements for the head."""
 

@@ -19,7 +19,7 @@ from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model import ids
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.structs import Struct
-from rustray._base.wire.messages.client_node import Publish, Retract, TaskCounts
+from rustray._base.wire.messages.client_node import CancelObject, Publish, Retract, TaskCounts
 from rustray._base.wire.messages.queries import FindLost
 from rustray._base.wire.messages.tasks import (
     FileScope,
@@ -226,9 +226,9 @@ class Tasks:
             stream = Stream(
                 task,
                 returns,
-                link=self._link,
-                objects=objects,
-                sharing=self._sharing,
+                self._link,
+                objects,
+                self._sharing,
                 waits=self._waits,
                 abandoned=self._abandoned_streams,
             )
@@ -563,11 +563,11 @@ class Tasks:
             if self._objects.results.pop(oid, None) is not None:
                 self.lineage.on_freed(oid)
 
-    def on_cancel(self, oid: bytes, force: bool, recursive: bool) -> None:
+    def on_cancel(self, message: CancelObject) -> None:
         """Another process, which has received a reference, cancels the task of this object."""
-        entry = self._objects.entries.get(oid)
+        entry = self._objects.entries.get(message.object)
         if entry is not None and entry.task is not None:
-            self.cancel(entry.task, force and not entry.task.target.is_actor, recursive)
+            self.cancel(entry.task, message.force and not entry.task.target.is_actor, message.recursive)
 
     def cancel(self, task: Task, force: bool, recursive: bool) -> None:
         """Cancel a task. A waiting task fails at once, and a running one is interrupted.

@@ -13,8 +13,8 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 
+from rustray._base.entity import entity
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.metrics.errors import ErrorOrigin, UnreadError
 from rustray._base.model.ids import is_internal_code, number_of
@@ -31,7 +31,7 @@ log = logging.getLogger("rustray.unread_errors")
 MAX_TEXT = 500
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class _FailedCall:
     """It does not refer to its task, which would keep the arguments alive. `entries` are the results with the error."""
 
@@ -61,7 +61,7 @@ class _FailedCall:
         return UnreadError(origin, self.name, self.cell, text)
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class _Constructor:
     """An actor that this process has created. `failure` is None unless the actor could not start."""
 

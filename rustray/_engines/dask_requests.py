@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import threading
 
 import distributed
 
+from rustray._base.system.processes import start_thread
 from rustray._engines import dask_programs, program_has_left
 from rustray._engines.messages import OnRequest
 
@@ -25,7 +25,7 @@ class Requests:
         self._client = client
         self._on_request = on_request
         self._queue = distributed.Queue(dask_programs.name_of(program), client)
-        threading.Thread(target=self._follow, name="rustray-requests", daemon=True).start()
+        start_thread(self._follow, "rustray-requests")
 
     def _follow(self) -> None:
         with contextlib.suppress(BaseException):  # the connection has ended, also with a CancelledError

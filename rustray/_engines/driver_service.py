@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Concatenate, ParamSpec, TypeVar
 
 from rustray._base.errors import RustRayError, SessionError
+from rustray._base.system.processes import start_thread
 from rustray._client.session import Session
 from rustray._engines import Engine
 from rustray._engines.messages import CallServer, Hello, ProgramTag, StartSync
@@ -90,7 +91,7 @@ class DriverService:
             with self._answering, contextlib.suppress(Exception):
                 reply(self.answer(request))
 
-        threading.Thread(target=run, name="rustray-answer", daemon=True).start()
+        start_thread(run, "rustray-answer")
 
     def answer(self, request: bytes) -> bytes:
         """Return the pickle of a result, or of a RustRayError."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 
 from rustray._api.actors import ActorClass, ActorHandle, describe_handle
 from rustray._base.model.options import ActorOptions
+from rustray._base.system.processes import start_thread
 from rustray._base.wire.messages.tasks import Call, Notice, Streamed, StreamItem, TaskAnswer
 from rustray._client.records import SENT, Entry, Running, Task
 from rustray._client.session import Session
@@ -44,7 +45,7 @@ class _LocalActor(EngineActor):
         interruption = Interruption(threading.RLock(), self._session.objects.lock)
         self._executor = TaskExecutor(self._session, interruption, inline_limit=math.inf)
         self._loop = asyncio.new_event_loop()
-        threading.Thread(target=self._loop.run_forever, name="rustray-cells", daemon=True).start()
+        start_thread(self._loop.run_forever, "rustray-cells")
         self._instance = asyncio.run_coroutine_threadsafe(construct(), self._loop).result()
 
     def _exists(self) -> bool:

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.model import ids
+from rustray._base.wire.messages.node_head import Grant
 from rustray._client.actors import ActorChannel
 from rustray._client.records import Task
 from rustray._cluster.head import state_records
 from rustray._cluster.head.control_plane import Head
-from rustray._cluster.scheduler import events
 from tests.simulation.clients import error_text
 from tests.simulation.ends import Ends
 from tests.support import invariants
@@ -73,7 +73,7 @@ class Checks:
             decided = step(event, now)
             cluster.trace("sched", process.name, event, decided)
             for action in decided:
-                if isinstance(action, events.Grant):
+                if isinstance(action, Grant):
                     if action.lease in self.leases:
                         cluster.fail(f"lease {action.lease:x} was granted twice")
                     self.leases.add(action.lease)

@@ -171,13 +171,15 @@ class Session:
         on(client_node.SessionEnded, lambda message: self._on_ended(message.error))
         on(
             client_node.NewLease,
-            lambda new: leases.on_lease(new.key, new.lease, new.worker, self.fd(), self.fd()),
+            lambda new: leases.on_lease(new, self.fd(), self.fd()),
         )
         on(client_node.Revoke, lambda message: leases.on_revoke(message.lease))
-        on(client_node.ClassInfeasible, lambda message: leases.on_infeasible(message.key, message.reason))
+        on(client_node.ClassInfeasible, leases.on_infeasible)
         on(
             client_node.LeaseLost,
-            lambda message: leases.on_lease_lost(message.lease, message.kind, message.reason),
+            lambda message: leases.on_lease_lost(
+                client_node.LeaseLost(message.lease, message.kind, message.reason)
+            ),
         )
         on(client_node.LeasePaused, lambda message: leases.on_suspended(message.lease, message.suspended))
         on(

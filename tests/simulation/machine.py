@@ -18,6 +18,7 @@ from unittest import mock
 from rustray._base.wire.frames import ConnectionClosed, FrameReader, encode_parts
 from rustray._base.wire.messages import Message
 from rustray._base.wire.messages.client_node import Hold, HoldFor, Publish, Release, Retract
+from rustray._base.wire.messages.node_node import StoreMessages
 from rustray._client import clock as client_clock
 from tests.simulation.clock import Clock, VirtualLoop
 
@@ -269,6 +270,9 @@ class Store:
     def serve(self, handlers: Any) -> None:
         for kind in (Retract, Hold, HoldFor, Release, Publish):
             handlers.on(kind, lambda _message, _client: None)
+
+    def on_store_messages(self, _batch: StoreMessages, _node: int) -> None:
+        pass
 
     def sent_to(self, _node: int) -> int:
         return 0

@@ -11,7 +11,7 @@ from rustray._base.wire.messages.node_zygote import Fork
 from rustray._cluster.node.agent import NodeAgent
 from rustray._cluster.node.head_link import HeadLink
 from rustray._cluster.node.neighbours import Neighbours
-from rustray._cluster.node.server import DRAIN_S, NodeProcess
+from rustray._cluster.node.server import DRAIN_S, NodeHost, NodeProcess
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.heads import VirtualDaemon
 from tests.simulation.network import Channel, Host
@@ -45,8 +45,11 @@ class VirtualHost:
     """Replaces `node.server.NodeHost`."""
 
     def __init__(self, _loop: Any, settings: SimpleNamespace, *_zygote: Any) -> None:
+        self._settings = settings
         self._node: SimulatedNode = settings.node
         self.agent: NodeAgent | None = None
+
+    spec = NodeHost.spec
 
     def make_agent(self, name: str, neighbours: Neighbours, head: Any, on_driver_gone: Any) -> NodeAgent:
         node = self._node

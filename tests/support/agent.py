@@ -79,7 +79,7 @@ def agent(tmp_path: Path, head: Head) -> Iterator[NodeAgent]:
 
 def driver(agent: NodeAgent, job: int) -> Client:
     number = node_client(1) + 2000 + job
-    client = agent.clients.connected[number] = Client(number, None, 0, None)
+    client = agent.clients.connected[number] = Client(number, Sent(), 0, None)
     client.spec = dict(INFO)
     agent.store.connect(client.client)
     agent.from_head(node_head.JobStarted(node_head.JobInfo(job, client.client, "", INFO["environment"])))
@@ -103,4 +103,7 @@ class Sent:
         return [type(message) for message in messages]
 
     def close(self) -> None:
+        pass
+
+    def receive_all(self) -> None:
         pass

@@ -13,7 +13,7 @@ import pytest
 from rustray._base.errors import error_packing
 from rustray._base.model.exits import ExitKind
 from rustray._base.wire.frames import Connection
-from rustray._base.wire.messages.client_node import NeedLeases
+from rustray._base.wire.messages.client_node import LeaseLost, NeedLeases, NewLease
 from rustray._base.wire.messages.directions import ClientToNode
 from rustray._base.wire.messages.specs import JobTime
 from rustray._base.wire.messages.tasks import (
@@ -56,7 +56,7 @@ class Worker:
         self.worker = 1000 + lease
         self.bench = bench
         self.connection = Connection(theirs, FromSubmitter)
-        bench.leases.on_lease(KEY, lease, self.worker, ours.detach(), fd, job_time)
+        bench.leases.on_lease(NewLease(KEY, lease, self.worker, job_time), ours.detach(), fd)
 
     def received(self) -> list[int]:
         """Return the numbers of the tasks that have arrived since the last call."""
@@ -76,7 +76,7 @@ class Worker:
     def die(self, kind: ExitKind = ExitKind.SIGNAL) -> None:
         self.connection.close()
         self.bench.turn()
-        self.bench.leases.on_lease_lost(self.lease, kind, "ended")
+        self.bench.leases.on_lease_lost(LeaseLost(self.lease, kind, "ended"))
 
 
 class Bench:

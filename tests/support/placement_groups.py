@@ -6,22 +6,20 @@ from collections import Counter
 from typing import Any
 
 from rustray._base.model.resources import Resources
+from rustray._base.wire.messages.client_node import Revoke
+from rustray._base.wire.messages.node_head import Evict, Grant, LeaseReturned
 from rustray._cluster.scheduler.core import Scheduler
 from rustray._cluster.scheduler.events import (
     ANYWHERE,
     ClassAdded,
     Constraint,
     DemandChanged,
-    Evict,
-    Grant,
     GroupPlaced,
     Infeasible,
-    LeaseReturned,
     NodeAdded,
     NodeRemoved,
     PlacementGroupAdded,
     PlacementGroupRemoved,
-    Revoke,
     Tick,
 )
 from tests.support import invariants

@@ -5,21 +5,23 @@ from __future__ import annotations
 import random
 
 from rustray._base.model.resources import Resources
-from rustray._cluster.scheduler.core import Scheduler
-from rustray._cluster.scheduler.events import (
-    ClassAdded,
+from rustray._base.wire.messages.client_node import Revoke
+from rustray._base.wire.messages.node_head import (
     ClientGone,
-    DemandChanged,
-    Event,
     Grant,
-    Infeasible,
-    JobEnded,
     LeaseBlocked,
     LeaseReturned,
     LeaseUnblocked,
+)
+from rustray._cluster.scheduler.core import Scheduler
+from rustray._cluster.scheduler.events import (
+    ClassAdded,
+    DemandChanged,
+    Event,
+    Infeasible,
+    JobEnded,
     NodeAdded,
     NodeRemoved,
-    Revoke,
     Tick,
 )
 from tests.support import invariants

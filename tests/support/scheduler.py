@@ -11,24 +11,25 @@ from collections import Counter
 from typing import Any
 
 from rustray._base.model.resources import Resources
+from rustray._base.wire.messages.client_node import MemoryLimited, Revoke
+from rustray._base.wire.messages.node_head import (
+    Grant,
+    LeaseBlocked,
+    LeaseResumed,
+    LeaseReturned,
+    LeaseSuspended,
+    LeaseUnblocked,
+    Resume,
+    Suspend,
+)
 from rustray._cluster.scheduler.core import Scheduler
 from rustray._cluster.scheduler.events import (
     Action,
     ClassAdded,
     DemandChanged,
     Event,
-    Grant,
     Infeasible,
-    LeaseBlocked,
-    LeaseResumed,
-    LeaseReturned,
-    LeaseSuspended,
-    LeaseUnblocked,
-    MemoryLimited,
     NodeAdded,
-    Resume,
-    Revoke,
-    Suspend,
     Tick,
 )
 from tests.support import invariants

@@ -13,24 +13,25 @@ from heapq import heappop, heappush
 from typing import Any
 
 from rustray._base.model.resources import CPU, UNIT, Resources
-from rustray._cluster.scheduler.core import Scheduler
-from rustray._cluster.scheduler.events import (
-    ClassAdded,
-    DemandChanged,
-    Event,
+from rustray._base.wire.messages.client_node import MemoryLimited, Revoke
+from rustray._base.wire.messages.node_head import (
     Grant,
-    JobAdded,
     LeaseBlocked,
     LeaseResumed,
     LeaseReturned,
     LeaseSuspended,
     LeaseUnblocked,
-    MemoryLimited,
+    Resume,
+    Suspend,
+)
+from rustray._cluster.scheduler.core import Scheduler
+from rustray._cluster.scheduler.events import (
+    ClassAdded,
+    DemandChanged,
+    Event,
+    JobAdded,
     NodeAdded,
     NodeMemory,
-    Resume,
-    Revoke,
-    Suspend,
     Tick,
 )
 from tests.support import invariants

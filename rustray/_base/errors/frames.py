@@ -84,7 +84,7 @@ def read_traceback(
         ]
     with as_imported(frame.filename for linked in summaries for frame in linked.stack) as changed:
         text = _shorten("".join(summary.format()))
-        sections = _sections(summary, "", frames)
+        sections = _sections(summary, frames)
     for file in changed:
         note = (
             f"{file} has changed since it was imported, so the old code ran. To use the new code, reload the module "
@@ -95,8 +95,9 @@ def read_traceback(
     return text, sections
 
 
-def _sections(summary: TracebackException, after: str, frames: list[FailedFrame]) -> tuple[Section, ...]:
+def _sections(summary: TracebackException, frames: list[FailedFrame]) -> tuple[Section, ...]:
     sections: list[Section] = []
+    after = ""
     while True:
         if summary.exceptions:  # only Python draws the tree of an exception group
             sections.append(Section((), "", _shorten("".join(summary.format(chain=False))) + after))

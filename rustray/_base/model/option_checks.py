@@ -36,14 +36,9 @@ def plain(value: Any) -> Any:
         return value
     if type(value).__module__ == "numpy" and getattr(value, "ndim", None) == 0:
         value = value.item()
-    if isinstance(value, bool):
-        return value
-    if isinstance(value, int):
-        return int(value)
-    if isinstance(value, float):
-        return float(value)
-    if isinstance(value, bytes):
-        return bytes(value)
+    for kind in (bool, int, float, bytes):
+        if isinstance(value, kind):
+            return kind(value)  # type: ignore[arg-type]
     return str.__str__(value) if isinstance(value, str) else value
 
 
@@ -89,18 +84,19 @@ def amount(name: str, value: object) -> float:
 
 def rate(name: str, value: object) -> float | None:
     """Check a rate limit. Infinity means None."""
+    return _limit(name, value, "a number of calls per second > 0, or None for no limit")
+
+
+def _limit(name: str, value: object, allowed: str) -> float | None:
     value = plain(value)
     if not is_number(value) or not value > 0:
-        raise refused(name, value, "a number of calls per second > 0, or None for no limit")
+        raise refused(name, value, allowed)
     return float(value) if value < MAX_AMOUNT else None
 
 
 def seconds(name: str, value: object) -> float | None:
     """Check a time limit. Infinity means None."""
-    value = plain(value)
-    if not is_number(value) or not value > 0:
-        raise refused(name, value, "a number of seconds > 0, or None for no limit")
-    return float(value) if value < MAX_AMOUNT else None
+    return _limit(name, value, "a number of seconds > 0, or None for no limit")
 
 
 def time_span(name: str, value: object) -> float:

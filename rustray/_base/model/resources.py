@@ -75,13 +75,7 @@ class Resources(dict[str, int]):
 
         An available amount can be negative. If 1 unit is requested and -2 are available, 3 are missing.
         """
-        return Resources(
-            {
-                name: amount - available.get(name, 0)
-                for name, amount in self.items()
-                if amount > available.get(name, 0)
-            }
-        )
+        return Resources({name: max(0, amount - available.get(name, 0)) for name, amount in self.items()})
 
     def _refuse(self, *_args: object, **_kwargs: object) -> NoReturn:
         raise TypeError("Resources are immutable. Create new ones with + and -.")
@@ -184,9 +178,9 @@ def meets(labels: Mapping[str, str], matches: Iterable[Match]) -> bool:
     for key, operator, values in matches:
         value = labels.get(key)
         if operator == IN:
-            met = value is not None and value in values
+            met = value in values
         elif operator == NOT_IN:
-            met = value is None or value not in values
+            met = value not in values
         else:
             met = (value is not None) == (operator == EXISTS)
         if not met:

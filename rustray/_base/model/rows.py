@@ -67,7 +67,6 @@ class ObjectRow(TypedDict):
     size: int
     place: str
     owner: int
-    owner_node: int
     references: int
     origin: str
     holders: list[str]

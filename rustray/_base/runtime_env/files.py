@@ -17,6 +17,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b, file_digest
+from pathlib import Path
 
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env.listing import walk
@@ -160,15 +161,15 @@ def install_once(packages: Sequence[str], folder: str, report: Callable[[str], N
         if os.path.exists(complete):
             return target
         if os.path.exists(failed) and os.stat(failed).st_mtime >= start:
-            with open(failed) as file:
-                raise RuntimeEnvSetupError(file.read())  # this worker was waiting for the failed installation
+            raise RuntimeEnvSetupError(
+                Path(failed).read_text()
+            )  # this worker was waiting for the failed installation
         # An earlier installation has failed, or its worker was killed.
         shutil.rmtree(target, ignore_errors=True)
         try:
             _install(packages[0], packages[1:], target, report)
         except RuntimeEnvSetupError as error:
-            with open(failed, "w") as file:
-                file.write(str(error))
+            Path(failed).write_text(str(error))
             raise
         open(complete, "w").close()
         return target

@@ -19,6 +19,9 @@ import sys
 import time
 from collections.abc import Callable, Container, Iterator
 
+from rustray._base.system.files import read_system_file
+from rustray._base.system.processes import all_pids, stat_fields
+
 END_S = 5.0
 """Seconds after which `end_children` stops waiting. A process may be blocked in the kernel."""
 _PR_SET_PDEATHSIG = 1
@@ -66,7 +69,7 @@ def _kill_all_but_trackers(group: int) -> None:
     os.killpg(group, signal.SIGSTOP)  # so that no member starts another process
     members = []
     with contextlib.suppress(OSError):  # the list is hidden, or no descriptor is free
-        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        for pid in all_pids():
             with contextlib.suppress(OSError):  # it has ended
                 if os.getpgid(pid) == group:
                     members.append(pid)
@@ -156,22 +159,19 @@ def adopt_orphans() -> None:
 
 def children() -> list[int]:
     """Return the pids of all direct children, including zombies. The list is empty on systems without /proc."""
-    parent = str(os.getpid()).encode()
     pids = []
     with contextlib.suppress(FileNotFoundError):
-        for name in os.listdir("/proc"):
-            if name.isdigit():
-                with contextlib.suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
-                    if file.read().rpartition(b")")[2].split()[1] == parent:
-                        pids.append(int(name))
+        for pid in all_pids():
+            with contextlib.suppress(OSError):
+                if int(stat_fields(pid)[1]) == os.getpid():
+                    pids.append(pid)
     return pids
 
 
 def has_variable(pid: int, name: str, value: str) -> bool:
     """Return whether one of `children()` was started with this environment variable."""
     try:
-        with open(f"/proc/{pid}/environ", "rb") as file:
-            return f"{name}={value}".encode() in file.read().split(b"\0")
+        return f"{name}={value}".encode() in read_system_file(f"/proc/{pid}/environ").split(b"\0")
     except OSError:
         return False  # the process has ended
 

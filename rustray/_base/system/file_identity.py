@@ -10,8 +10,8 @@ from typing import NamedTuple
 # See statx(2). The structure is the same on all architectures.
 _AT_FDCWD = -100
 _STATX_BTIME = 0x800
-_STATX_SIZE = 256
-_BTIME_OFFSET = 80
+_AT_EMPTY_PATH = 0x1000
+_STATX = struct.Struct("=I76xqI164x")  # stx_mask and stx_btime
 
 
 class FileIdentity(NamedTuple):
@@ -32,20 +32,17 @@ def file_identity(path: str) -> FileIdentity | None:
     except OSError:
         return None
     if sys.platform == "linux":
-        return FileIdentity(status.st_ino, _birth_ns(path))
+        return FileIdentity(status.st_ino, birth_ns(_AT_FDCWD, path))
     return FileIdentity(status.st_ino, int(getattr(status, "st_birthtime", 0) * 1e9))
 
 
-def _birth_ns(path: str) -> int:
-    """On Linux, `os.stat` has no birth time."""
+def birth_ns(fd: int, path: str = "") -> int:
+    """Return the birth time of `path`, relative to `fd`, or 0 if it is unknown. On Linux, `os.stat` lacks it."""
     import ctypes
 
     statx = getattr(ctypes.CDLL(None), "statx", None)  # since glibc 2.28
-    result = ctypes.create_string_buffer(_STATX_SIZE)
-    if statx is None or statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, result) != 0:
+    result = ctypes.create_string_buffer(_STATX.size)
+    if statx is None or statx(fd, os.fsencode(path), _AT_EMPTY_PATH, _STATX_BTIME, result):
         return 0
-    (known_fields,) = struct.unpack_from("=I", result)
-    if not known_fields & _STATX_BTIME:
-        return 0
-    seconds, nanoseconds = struct.unpack_from("=qI", result, _BTIME_OFFSET)
-    return int(seconds * 10**9 + nanoseconds)
+    known_fields, seconds, nanoseconds = _STATX.unpack(result.raw)
+    return seconds * 10**9 + nanoseconds if known_fields & _STATX_BTIME else 0

@@ -46,6 +46,16 @@ def read_system_file(path: str | os.PathLike[str]) -> bytes:
         os.close(fd)
 
 
+def read_end(path: str, size: int) -> str:
+    """Return the last `size` bytes of a log as text, or "" if the file cannot be read."""
+    try:
+        with open(path, "rb") as file:
+            file.seek(max(0, os.path.getsize(path) - size))
+            return file.read().decode(errors="replace")
+    except OSError:
+        return ""
+
+
 def uncounted_read(fd: int, size: int, offset: int) -> bytes:
     """Do the same as `os.pread`, but hide the bytes from `io_counters`, because no task has asked for them."""
     global _uncounted_bytes

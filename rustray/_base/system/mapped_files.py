@@ -6,15 +6,11 @@ import contextlib
 import ctypes
 import mmap
 import os
-import struct
 from typing import NamedTuple
 
-_MAPS = "/proc/self/maps"
+from rustray._base.system.file_identity import birth_ns
 
-_AT_EMPTY_PATH = 0x1000
-_STATX_BTIME = 0x800
-_STATX = struct.Struct("=I76xqI164x")
-"""`struct statx` of Linux, with the fields `stx_mask` and `stx_btime`."""
+_MAPS = "/proc/self/maps"
 
 
 class MappedFileId(NamedTuple):
@@ -27,17 +23,9 @@ class MappedFileId(NamedTuple):
 
 def file_identity(fd: int) -> MappedFileId:
     status = os.fstat(fd)
-    return MappedFileId(status.st_dev, status.st_ino, getattr(status, "st_birthtime", 0) or _created(fd))
-
-
-def _created(fd: int) -> float:
-    """Return when a file was created, in seconds, or 0 if the system does not record it."""
-    statx = getattr(ctypes.CDLL(None), "statx", None)
-    result = ctypes.create_string_buffer(_STATX.size)
-    if statx is None or statx(fd, b"", _AT_EMPTY_PATH, _STATX_BTIME, result):
-        return 0
-    mask, seconds, nanoseconds = _STATX.unpack(result.raw)
-    return seconds + nanoseconds / 1e9 if mask & _STATX_BTIME else 0
+    return MappedFileId(
+        status.st_dev, status.st_ino, getattr(status, "st_birthtime", 0) or birth_ns(fd) / 1e9
+    )
 
 
 def is_mapped_at(fd: int, address: int) -> bool:

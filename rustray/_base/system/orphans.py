@@ -18,9 +18,9 @@ import sys
 import threading
 import time
 from collections.abc import Mapping, Sequence
-from typing import IO, Protocol, TypedDict, Unpack
+from typing import IO, TypedDict, Unpack
 
-from rustray._base.system.processes import create_time
+from rustray._base.system.processes import create_time, start_thread
 
 UNKNOWN_STATUS = 255
 """The exit status of a process whose shim was killed."""
@@ -36,20 +36,6 @@ class StartOptions(TypedDict, total=False):
     stderr: int | IO[bytes]
     cwd: str
     env: Mapping[str, str]
-
-
-class ProcessHandle(Protocol):
-    """The part of `subprocess.Popen` that `Orphan` also has."""
-
-    pid: int
-    stdin: IO[bytes] | None
-    stdout: IO[bytes] | None
-
-    def poll(self) -> int | None: ...
-    def wait(self, timeout: float | None = None) -> int: ...
-    def send_signal(self, number: int, /) -> None: ...
-    def terminate(self) -> None: ...
-    def kill(self) -> None: ...
 
 
 class Orphan:
@@ -77,7 +63,7 @@ class Orphan:
             self.stdin, self.stdout = starter.stdin, starter.stdout
             self._created = create_time(self.pid)
             self._socket.sendall(b"\n")
-            threading.Thread(target=self._watch, name="rustray-orphan", daemon=True).start()
+            start_thread(self._watch, "rustray-orphan")
             on_failure.pop_all()
 
     def _read_line(self) -> bytes:
@@ -126,3 +112,6 @@ class Orphan:
 
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
+
+
+ProcessHandle = Orphan | subprocess.Popen[bytes]

@@ -35,9 +35,9 @@ class Machine(NamedTuple):
         """Equal in processes that can compare their ids. The host name may change, so it is the last resort."""
         return self.system or self.host
 
-    def was_rebooted(self, here: Machine) -> bool:
-        """Return whether this is an earlier boot of the machine of `here`."""
-        return self.host == here.host and self.id != here.id
+    def is_or_was(self, here: Machine) -> bool:
+        """Return whether this is `here`, or an earlier boot of its machine."""
+        return self.key == here.key or (self.host == here.host and self.id != here.id)
 
 
 @functools.cache
@@ -47,6 +47,13 @@ def has_proc() -> bool:
     except FileNotFoundError:
         return False
     return True
+
+
+def start_thread(target: Callable[[], object], name: str) -> threading.Thread:
+    """Start a thread that does not keep the process from ending."""
+    thread = threading.Thread(target=target, name=name, daemon=True)
+    thread.start()
+    return thread
 
 
 def create_process_file(prefix: str) -> tuple[int, str]:
@@ -102,8 +109,7 @@ def variables_at_start() -> dict[str, str]:
         import psutil
 
         return dict(psutil.Process().environ() or _VARIABLES_AT_IMPORT)
-    with open("/proc/self/environ", "rb") as file:
-        text = os.fsdecode(file.read())
+    text = os.fsdecode(read_system_file("/proc/self/environ"))
     # `os.environ` is not a safe substitute for overwritten variables. Callers compare it with this result, to find the
     # variables that the program has set before `init`. They would find none, and tasks on other machines would silently
     # run without these variables.
@@ -123,6 +129,16 @@ def _hardware_id() -> str:
     return uuid.raw.hex() if hasattr(libc, "gethostuuid") and libc.gethostuuid(uuid, timeout) == 0 else ""
 
 
+def stat_fields(pid: int) -> list[bytes]:
+    """Return the fields of /proc/PID/stat that follow the name. Raises OSError."""
+    return read_system_file(f"/proc/{pid}/stat").rpartition(b")")[2].split()
+
+
+def all_pids() -> list[int]:
+    """Return the processes in /proc. Raises OSError."""
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+
+
 def create_time(pid: int) -> float | None:
     """Return a number that stands for the start of a process. None if it has ended or is a zombie.
 
@@ -139,11 +155,10 @@ def create_time(pid: int) -> float | None:
         except psutil.Error:
             return None
     try:
-        with open(f"/proc/{pid}/stat") as file:
-            fields = file.read().rpartition(")")[2].split()
+        fields = stat_fields(pid)
     except OSError:
         return None
-    if fields[0] in "ZX":
+    if fields[0] in b"ZX":
         return None
     return int(fields[19]) / os.sysconf("SC_CLK_TCK")
 
@@ -308,8 +323,7 @@ def resident_memory(pid: int) -> int:
     if not has_proc():
         return private_memory(pid)
     try:
-        with open(f"/proc/{pid}/statm", "rb") as file:
-            return int(file.read().split()[1]) * resource.getpagesize()
+        return int(read_system_file(f"/proc/{pid}/statm").split()[1]) * resource.getpagesize()
     except OSError:
         return 0
 
@@ -355,15 +369,15 @@ def reset_own_peak() -> bool:
 
 def cpu_time(pid: int) -> float:
     """Return the CPU seconds that a process has used. 0 if they are unknown."""
-    with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
-        return sum(map(int, file.read().rpartition(b")")[2].split()[11:13])) / os.sysconf("SC_CLK_TCK")
+    with contextlib.suppress(OSError):
+        return sum(map(int, stat_fields(pid)[11:13])) / os.sysconf("SC_CLK_TCK")
     return 0.0
 
 
 def waited_for_cpu() -> float:
     """Return the seconds for which the main thread was ready to run, but had no CPU. 0 if they are unknown."""
-    with contextlib.suppress(OSError), open("/proc/self/schedstat", "rb") as file:
-        return int(file.read().split()[1]) / 1e9
+    with contextlib.suppress(OSError):
+        return int(read_system_file("/proc/self/schedstat").split()[1]) / 1e9
     return 0.0
 
 
@@ -375,10 +389,9 @@ def held_resources() -> dict[str, object]:
     threads = 0
     for thread in os.listdir("/proc/self/task"):
         # The thread may have ended.
-        with contextlib.suppress(OSError), open(f"/proc/self/task/{thread}/comm") as file:
-            threads += file.read() != "jemalloc_bg_thd\n"
-    with open("/proc/self/maps", "rb") as maps:
-        shared = maps.read().count(b" rw-s ")
+        with contextlib.suppress(OSError):
+            threads += read_system_file(f"/proc/self/task/{thread}/comm") != b"jemalloc_bg_thd\n"
+    shared = read_system_file("/proc/self/maps").count(b" rw-s ")
     files = os.listdir("/proc/self/fd")
     return {
         "threads": threads,

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from rustray._base.system.children import TRACKER_COMMAND
 from rustray._base.system.files import uncounted_read
-from rustray._base.system.processes import create_time, has_proc
+from rustray._base.system.processes import all_pids, create_time, has_proc, stat_fields
 
 if TYPE_CHECKING:
     from psutil import Process
@@ -109,7 +109,7 @@ def family_of(worker: int, with_orphans: bool = True) -> list[Process]:
 
 def _candidates(worker: int, are_all: bool) -> list[int]:
     if are_all and has_proc():  # the usual case needs no psutil, whose import would delay the interrupt
-        return [int(name) for name in os.listdir("/proc") if name.isdigit()]
+        return all_pids()
     import psutil
 
     return (
@@ -140,8 +140,7 @@ def _outlives(process: Process) -> bool:
         return True
     if not has_proc() or signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
         return False
-    with open(f"/proc/{process.pid}/stat", "rb") as file:
-        return bool(int(file.read().rpartition(b")")[2].split()[30]) >> (signal.SIGHUP - 1) & 1)
+    return bool(int(stat_fields(process.pid)[30]) >> (signal.SIGHUP - 1) & 1)
 
 
 def send_signal(processes: list[Process], number: int) -> None:

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from html import escape
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from rustray._base.model.option_checks import is_number
+
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
     from rich.measure import Measurement
@@ -61,8 +63,8 @@ class Table(list[Row]):
             values = [row[field] for row in rows]
             cells = ["" if value is None else column.show(value) for value in values]
             if any(cells):
-                is_number = all(value is None or _is_number(value) for value in values)
-                columns.append(_TextColumn(is_number, [column.heading, *cells]))
+                has_numbers = all(value is None or is_number(value) for value in values)
+                columns.append(_TextColumn(has_numbers, [column.heading, *cells]))
         return columns
 
     def _more(self) -> str:
@@ -81,10 +83,6 @@ class Table(list[Row]):
         head, *rows = zip(*(column.cells for column in columns), strict=True)
         numbers = [index for index, column in enumerate(columns) if column.is_number]
         return html_table(head, rows, numbers) + (f"<div>{self._more()}</div>" if self._more() else "")
-
-
-def _is_number(value: object) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool)
 
 
 def _terminal_width() -> int:

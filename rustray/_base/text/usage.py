@@ -13,7 +13,8 @@ def usage_lines(usage: RunUsage | None, seconds: float, words: RunWords = MAP_WO
     """Return the line with `usage_text` and `element_times` for a run of this duration. A short run has none."""
     if usage is None or seconds < USAGE_AFTER_S:
         return []
-    return list(filter(None, ["; ".join(filter(None, [usage_text(usage), *element_times(usage, words)]))]))
+    line = "; ".join(filter(None, [usage_text(usage), *element_times(usage, words)]))
+    return [line] if line else []
 
 
 def element_times(usage: RunUsage, words: RunWords) -> list[str]:

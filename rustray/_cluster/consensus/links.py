@@ -8,7 +8,7 @@ import socket
 import ssl
 import struct
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from rustray._base.wire.security import TLS_NAME
 from rustray._cluster.consensus.tls import Contexts
@@ -27,9 +27,8 @@ _READ_BYTES = 256 << 10
 _TLS_RECORD_BYTES = 16 << 10  # `ssl` returns at most one record for each call
 
 
-class Poller(Protocol):
-    def subscribe(self, descr: int, callback: Callable[[int, int], None], eventMask: int) -> None: ...
-    def unsubscribe(self, descr: int) -> None: ...
+if TYPE_CHECKING:
+    from pysyncobj.poller import Poller
 
 
 class PeerConnection:

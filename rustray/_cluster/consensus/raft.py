@@ -12,7 +12,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import threading
 import time
 from collections import deque
 from collections.abc import Callable
@@ -20,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray._base.model.rows import HeadRow
+from rustray._base.system.processes import start_thread
 from rustray._base.wire.security import Security
 from rustray._cluster.consensus.journal import STORE, STORE_REST, JournalFull, common_space, should_step_down
 from rustray._cluster.consensus.links import READ
@@ -156,8 +156,7 @@ class RaftThread:
         self._wake_reader, self._wake_writer = os.pipe()
         os.set_blocking(self._wake_writer, False)
         self._raft.poller.subscribe(self._wake_reader, lambda fd, mask: os.read(fd, 1 << 16), READ)
-        self._thread = threading.Thread(target=self._run, name="rustray-raft", daemon=True)
-        self._thread.start()
+        self._thread = start_thread(self._run, "rustray-raft")
 
     # -- called in the replica's thread
 

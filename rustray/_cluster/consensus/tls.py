@@ -11,7 +11,7 @@ import datetime
 import os
 import ssl
 import tempfile
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from rustray._base.system.files import write_private
 from rustray._base.wire.security import TLS_NAME, Security
@@ -21,8 +21,7 @@ _VALID_FROM = datetime.datetime(2000, 1, 1, tzinfo=datetime.UTC)
 _VALID_UNTIL = datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC)
 
 
-@dataclass(frozen=True)
-class Contexts:
+class Contexts(NamedTuple):
     """The TLS settings of a head, for connections that it opens (`dialer`) and that it accepts (`listener`)."""
 
     dialer: ssl.SSLContext
@@ -43,7 +42,7 @@ def create_contexts(security: Security) -> Contexts:
     with tempfile.TemporaryDirectory(prefix="rustray-tls-") as folder:
         path = os.path.join(folder, "head.pem")
         write_private(path, key + b"\n" + certificate)
-        for context in (contexts.dialer, contexts.listener):
+        for context in contexts:
             context.minimum_version = ssl.TLSVersion.TLSv1_3
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(cadata=authority.decode("ascii"))

@@ -63,28 +63,27 @@ class Cluster:
     @property
     def processes(self) -> tuple[Process, ...]:
         """The running processes in the order of their start."""
-        return tuple(process for process in self._members() if process.is_running)
+        return tuple(registry.running_in(self._members()))
 
     @property
     def heads(self) -> int:
         """The number of running heads; 0 for the cluster of a notebook, which is a single process."""
-        return _count_heads(self.processes)
+        return len(registry.heads_in(self.processes))
 
     @property
     def nodes(self) -> int:
         """The number of running nodes on this machine."""
-        running = self.processes
-        return len(running) - _count_heads(running)
+        return sum(process.role != "head" for process in self.processes)
 
     @property
     def state(self) -> str:
         """ "starting", "running", "stopped", or "broken": without a node or without a majority of its heads."""
-        return self._health()[0]
+        return health(self._members())[0]
 
     @property
     def remark(self) -> str:
         """What is missing, for example "1 of 3 heads is down"; "" if the cluster is healthy."""
-        return self._health()[1]
+        return health(self._members())[1]
 
     @property
     def down(self) -> Sequence[str]:
@@ -95,9 +94,6 @@ class Cluster:
     def busy(self) -> bool:
         """Whether a program is starting, scaling or stopping the cluster."""
         return registry.is_changing(self.name)
-
-    def _health(self) -> tuple[str, str]:
-        return health(self._members())
 
     def contact(self) -> Contact:
         return reach(self.name)
@@ -196,8 +192,7 @@ class Cluster:
                 "the last node anyway: 'rustray scale 0 --force' or scale(0, force=True)."
             )
         with registry.changing(self.name):
-            if not self.processes:
-                raise ClusterStartError(f"The cluster {self.name!r} is no longer running.")
+            self._check_running()
             self._check_heads()
             running = self._own_nodes()
             if nodes > len(running):
@@ -246,18 +241,20 @@ class Cluster:
         ['head-2']
         """
         with registry.changing(self.name):
-            if not self.processes:
-                raise ClusterStartError(f"The cluster {self.name!r} is no longer running.")
+            self._check_running()
             dead = dead_processes(self._members())
             nodes = [settings_of(process, NodeSettings) for process in dead if process.role == "node"]
-            for process in dead:
-                if process.role == "head":  # first, because a node needs a leader
-                    restart_head(process)
+            for head in registry.heads_in(dead):
+                restart_head(head)  # first, because a node needs a leader
             for node in nodes:
                 node.tls_folder = registry.tls_folder(self.processes)  # the folders of dead nodes are removed
             with _undone_on_failure() as started:
                 processes.start_all(nodes, started)
         return [process.name for process in dead]
+
+    def _check_running(self) -> None:
+        if not self.processes:
+            raise ClusterStartError(f"The cluster {self.name!r} is no longer running.")
 
     def _check_heads(self) -> None:
         if not self.heads:
@@ -307,20 +304,20 @@ class Cluster:
         processes = [{field: getattr(process, field) for field in fields} for process in self.processes]
         return {**{name: getattr(self, name) for name in names}, "processes": processes}
 
-    def details(self) -> list[tuple[str, str]]:
+    def details(self) -> dict[str, str]:
         """Return the cluster's current state as (name, text) pairs to show."""
-        state, remark = self._health()
+        state, remark = health(self._members())
         has_heads = self._group[0].role != "embedded"
-        return [
-            ("state", f"{state}: {remark}" if remark else state),
-            ("heads", str(self.heads) if has_heads and not self._group[0].ssh else ""),
-            ("nodes", "" if self._group[0].ssh else str(self.nodes)),
-            ("address", self.address if has_heads else "notebook"),
-            ("uptime", short_duration(time.time() - self.started)),
-        ]
+        return {
+            "state": f"{state}: {remark}" if remark else state,
+            "heads": str(self.heads) if has_heads and not self._group[0].ssh else "",
+            "nodes": "" if self._group[0].ssh else str(self.nodes),
+            "address": self.address if has_heads else "notebook",
+            "uptime": short_duration(time.time() - self.started),
+        }
 
     def __repr__(self) -> str:
-        details = ", ".join(f"{name} {value}" for name, value in self.details() if value)
+        details = ", ".join(f"{name} {value}" for name, value in self.details().items() if value)
         return f"<Cluster {self.name}: {details}>"
 
     def _repr_html_(self) -> str:
@@ -333,7 +330,7 @@ class Clusters(list[Cluster]):
     def _repr_html_(self) -> str:
         if not self:
             return "<em>No cluster is running.</em>"
-        rows = [dict([("name", cluster.name), *cluster.details()]) for cluster in self]
+        rows = [{"name": cluster.name, **cluster.details()} for cluster in self]
         return html_table(rows[0], (row.values() for row in rows))
 
 
@@ -342,7 +339,7 @@ def health(group: Collection[Process]) -> tuple[str, str]:
 
     The processes of `group` are on this machine. Heads on other machines are assumed to run.
     """
-    running = [process for process in group if process.is_running]
+    running = registry.running_in(group)
     if not running:
         return "stopped", ""
     if registry.is_starting(running):
@@ -355,10 +352,6 @@ def health(group: Collection[Process]) -> tuple[str, str]:
         remarks.append("no nodes on this machine")
     has_majority = local.spare_heads >= 0 or not local.heads
     return "running" if has_majority and local.nodes_up else "broken", ", ".join(remarks)
-
-
-def _count_heads(processes: Collection[Process]) -> int:
-    return sum(process.role == "head" for process in processes)
 
 
 FOLLOW_S = 0.3
@@ -459,9 +452,8 @@ def start(
 
 def add_nodes(group: Sequence[Process], count: int) -> None:
     """Add nodes to a cluster, all or none. The caller holds `registry.changing`."""
-    head = next(process for process in group if process.role == "head")
     with _undone_on_failure() as started:
-        processes.start_all(_new_nodes(head, count), started)
+        processes.start_all(_new_nodes(registry.heads_in(group)[0], count), started)
 
 
 def _new_nodes(head: Process, count: int) -> list[NodeSettings]:
@@ -489,7 +481,6 @@ def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]
 
     `drain`: the nodes first finish their running tasks.
     """
-    heads = [process for process in group if process.role == "head"]
     others = [process for process in group if process.role != "head"]
     killed = []
     _wait_for_pending_results(others)
@@ -497,7 +488,7 @@ def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]
         killed += processes.end_processes(
             [p for p in others if p.role == "node"], signal.SIGUSR1, DRAIN_TIMEOUT_S
         )
-    for part in (others, heads):
+    for part in (others, registry.heads_in(group)):
         killed += processes.end_processes(part, signal.SIGTERM, STOP_TIMEOUT_S)
     registry.sweep()
     return killed

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack
-from typing import TypeVar
 
 from rustray._base.wire.builds import VERSIONS
 from rustray._base.wire.messages.client_node import Hello
-from rustray._base.wire.messages.queries import Query
 from rustray._client.node_backend import NodeBackend
 from rustray._client.session import Session
 from rustray._cluster.deploy import discovery, processes
 
-T = TypeVar("T")
 CONNECT_TIMEOUT_S = 10.0
 
 
@@ -29,7 +26,7 @@ def reach(address: str) -> Contact:
     return Contact(gateway.socket, gateway)
 
 
-class Contact:
+class Contact(ExitStack):
     """A connection that only sends queries. Several threads can use it. It is also a context manager.
 
     `path` is the socket of the node that answers, and `folder` is the node's session folder. `gateway` is a node that
@@ -38,6 +35,7 @@ class Contact:
     """
 
     def __init__(self, path: str, gateway: processes.StartedProcess | None = None) -> None:
+        super().__init__()
         self.folder = os.path.dirname(path)
         with ExitStack() as stack:
             if gateway is not None:
@@ -47,30 +45,12 @@ class Contact:
             )
             stack.callback(self._session.close)
             self._session.start(CONNECT_TIMEOUT_S)
-            self._opened = stack.pop_all()
+            self.push(stack.pop_all())
+        self.query = self._session.requests.query
+        """Asks the node or the head. Raises SessionError if the cluster has stopped or no head answers in time."""
+        self.query_within = self._session.requests.query_within
 
     @property
     def alive(self) -> bool:
         """Whether the connection is still open."""
         return self._session.ended is None
-
-    def query(self, query: Query[T]) -> T:
-        """Send a query to the node or the head.
-
-        Raises SessionError if the cluster has stopped or no head answers in
-        time.
-        """
-        return self._session.requests.query(query)
-
-    def query_within(self, timeout: float, query: Query[T]) -> T:
-        """Do the same as `query`, but raise SessionError after `timeout` seconds."""
-        return self._session.requests.query_within(timeout, query)
-
-    def close(self) -> None:
-        self._opened.close()
-
-    def __enter__(self) -> Contact:
-        return self
-
-    def __exit__(self, *_exc: object) -> None:
-        self.close()

@@ -149,7 +149,7 @@ def find_tls_folder(group: Sequence[Process]) -> str:
 
 def default_host(group: Sequence[Process]) -> str:
     """Return the host of a new node or gateway: the loopback interface if its head listens only there, or ""."""
-    hosts = [process.node.get("host") for process in group if process.role == "head"]
+    hosts = [process.node.get("host") for process in registry.heads_in(group)]
     return "127.0.0.1" if any(host and resolves_to_loopback(host) for host in hosts) else ""
 
 

@@ -56,8 +56,7 @@ def _read(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     for names in _OPTIONS:
         parser.add_argument(*names, nargs="?", const="yes", default="")
-    options, _others = parser.parse_known_args(arguments)
-    return options
+    return parser.parse_known_args(arguments)[0]
 
 
 def _tasks_per_machine(options: argparse.Namespace) -> int:
@@ -83,14 +82,8 @@ def _gpus_per_machine(options: argparse.Namespace, tasks: int) -> int:
 
 def _gpu_count(text: str) -> int:
     """Read a list such as "2", "a100:2,v100:1" or "gpu:a100". An entry without a number is one GPU."""
-    total = 0
-    for entry in filter(None, text.split(",")):
-        number = entry.rpartition(":")[2]
-        if number.isdecimal():
-            total += int(number)
-        else:
-            total += 1
-    return total
+    numbers = [entry.rpartition(":")[2] for entry in text.split(",") if entry]
+    return sum(int(number) if number.isdecimal() else 1 for number in numbers)
 
 
 def _count(text: str) -> int:

@@ -22,7 +22,6 @@ import shlex
 import shutil
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
@@ -37,7 +36,7 @@ from rustray._base.model.launches import LABEL, Launch, LaunchedNode
 from rustray._base.model.rows import NodeRow
 from rustray._base.runtime_folder import runtime_folder
 from rustray._base.system.files import write_private
-from rustray._base.system.processes import set_process_title
+from rustray._base.system.processes import set_process_title, start_thread
 from rustray._base.text import counted
 from rustray._base.wire.messages.queries import GetWorkload, ListNodes, ReportLaunches
 from rustray._base.wire.security import read_certificates, resolves_to_loopback, split_address
@@ -162,7 +161,7 @@ def _replaced(hosts: Set[str], others: Mapping[str, Set[str]], settings: Mapping
 def create(name: str, group: Sequence[Process], on: str, arguments: Sequence[str]) -> Launcher:
     """Return the launcher for a place. Raises OptionError, or ClusterStartError if no other machine can connect."""
     target = LaunchTarget.read(on, arguments)
-    head = next(process for process in group if process.role == "head")
+    head = registry.heads_in(group)[0]
     _check_reachable(name, head, target)
     cluster_id = _id(name, group)
     access = ClusterAccess(cluster_id, head.heads, _secrets(cluster_id), bool(head.tls_folder))
@@ -178,7 +177,7 @@ def _secrets(cluster_id: str) -> str:
 def _write_secrets(cluster_id: str, group: Sequence[Process]) -> None:
     """Write the token and the certificates for the nodes. Raises ClusterStartError."""
     folder = _secrets(cluster_id)
-    head = next(process for process in group if process.role == "head")
+    head = registry.heads_in(group)[0]
     try:
         for path in (os.path.dirname(folder), folder):
             os.makedirs(path, mode=0o700, exist_ok=True)
@@ -238,7 +237,7 @@ def cancel_orphaned_jobs(name: str | None = None) -> list[str]:
     running = {
         _id(title, group)
         for title, group in registry.clusters().items()
-        if any(process.role == "head" and process.is_running for process in group)
+        if registry.running_in(registry.heads_in(group))
     }
     lines = []
     for path in sorted(Path(runtime_folder()).glob(f"launch-*/{JOBS}")):
@@ -352,7 +351,7 @@ def _start_process(name: str, folder: str, group: Sequence[Process]) -> None:
     process.stdin.write(json.dumps([name, folder, group]).encode())
     process.stdin.close()
     # A thread waits for the end of the process, so that it does not become a zombie.
-    threading.Thread(target=process.wait, name="rustray-reaper", daemon=True).start()
+    start_thread(process.wait, "rustray-reaper")
 
 
 def main() -> None:
@@ -430,7 +429,7 @@ class LauncherProcess:
             group = registry.clusters().get(self._name, [])
             if not group or _id(self._name, group) != _id(self._name, self._group):
                 return False
-            if any(process.role == "head" and process.is_running for process in group):
+            if registry.running_in(registry.heads_in(group)):
                 return True
             time.sleep(CHECK_S)
         return False

@@ -25,7 +25,7 @@ def restartable(cluster: str) -> Restartable:
 def local_health(group: Collection[Process], cluster: str = "") -> ClusterHealth:
     """Return the health of the processes on this machine. Heads on other machines are assumed to run."""
     now = time.time()
-    heads = [_head(process.address, process.is_running) for process in group if process.role == "head"]
+    heads = [_head(process.address, process.is_running) for process in registry.heads_in(group)]
     elsewhere = max(len(process.heads) for process in group) - len(heads)
     heads += [_head("", is_running=True)] * elsewhere
     nodes: list[NodeRow] = []

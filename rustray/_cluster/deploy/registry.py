@@ -18,7 +18,7 @@ import re
 import shutil
 import tempfile
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict
 
 from rustray._base import config
@@ -124,15 +124,31 @@ def read(folder: str) -> Process:
         raise ValueError(f"{folder}: {error}") from error
 
 
+def find(folder: str) -> Process | None:
+    """Return the process of a session folder, or None if its file is missing or damaged."""
+    try:
+        return read(folder)
+    except (OSError, ValueError):
+        return None
+
+
 def update(folder: str, **changes: Any) -> None:
     """Change fields of a process's file. Raises OSError if it cannot be written."""
     with file_lock(os.path.join(folder, "lock"), CHANGE_TIMEOUT_S):
         register(read(folder)._replace(**changes), fresh=False)
 
 
+def running_in(group: Iterable[Process]) -> list[Process]:
+    return [process for process in group if process.is_running]
+
+
+def heads_in(group: Iterable[Process]) -> list[Process]:
+    return [process for process in group if process.role == "head"]
+
+
 def processes() -> list[Process]:
     """Return your running processes on this machine, the newest last."""
-    return [process for process in _registered() if process.is_running]
+    return running_in(_registered())
 
 
 def _registered() -> list[Process]:
@@ -144,12 +160,10 @@ def _registered() -> list[Process]:
     here = this_machine()
     registered = []
     for entry in os.scandir(runtime_folder()):
-        try:
-            process = read(entry.path)
-        except (OSError, ValueError):
-            continue  # incomplete, or not a session folder
-        machine = Machine(process.hostname, process.system)
-        if machine.key == here.key or machine.was_rebooted(here):
+        process = find(entry.path)
+        if process is None:
+            continue
+        if Machine(process.hostname, process.system).is_or_was(here):
             registered.append(process)
     return sorted(registered, key=lambda process: process.started)
 
@@ -173,7 +187,7 @@ def _group(registered: Sequence[Process]) -> dict[str, list[Process]]:
             if group is None:
                 groups.append(group := [])
             group.append(process)
-    return {_title(group): group for group in groups if any(process.is_running for process in group)}
+    return {_title(group): group for group in groups if running_in(group)}
 
 
 def _belongs(process: Process, group: Collection[Process]) -> bool:
@@ -193,19 +207,15 @@ def _title(group: Sequence[Process]) -> str:
 
 def cluster_of(folder: str) -> str:
     """Return the key in `clusters()` for the process with this session folder. "" if there is none."""
-    try:
-        process = read(folder)
-    except (OSError, ValueError):
+    if (process := find(folder)) is None:
         return ""
     return next((title for title, group in clusters().items() if _belongs(process, group)), "")
 
 
 def heads_of(folder: str) -> Sequence[str]:
     """Return the heads of this node's cluster. The list is empty for an embedded server and for a removed folder."""
-    try:
-        return read(folder).heads
-    except (OSError, ValueError):
-        return ()
+    process = find(folder)
+    return process.heads if process else ()
 
 
 def default_cluster() -> str:
@@ -225,9 +235,9 @@ def default_cluster() -> str:
 
 def is_starting(group: Collection[Process]) -> bool:
     """Whether a cluster has no ready node yet, and one of its processes is still starting."""
-    running = [process for process in group if process.is_running]
-    has_node = any(process.role != "head" and process.is_ready for process in running)
-    return not has_node and any(not process.is_ready for process in running)
+    alive = running_in(group)
+    has_node = any(process.role != "head" and process.is_ready for process in alive)
+    return not has_node and any(not process.is_ready for process in alive)
 
 
 def preferred_name() -> str:

@@ -18,7 +18,7 @@ from rustray._base.errors import ClusterStartError
 from rustray._base.model.launches import LAUNCHER_LABEL, LaunchedNode
 from rustray._base.model.rows import NodeRow
 from rustray._base.system.batch_jobs import TIMES_VARIABLE
-from rustray._base.system.files import write_private
+from rustray._base.system.files import read_end, write_private
 from rustray._base.system.processes import Machine, this_machine
 from rustray._base.wire.security import split_address
 from rustray._cluster.deploy import scripts, slurm_jobs
@@ -69,12 +69,7 @@ def reason_text(reason: str) -> str:
 
 def _last_lines(path: str, count: int = 1) -> str:
     """Return the last lines of a log, or "" if there are none."""
-    try:
-        with open(path, "rb") as file:
-            file.seek(max(0, os.path.getsize(path) - 2000))
-            return "\n".join(file.read().decode(errors="replace").strip().splitlines()[-count:])
-    except OSError:
-        return ""
+    return "\n".join(read_end(path, 2000).strip().splitlines()[-count:])
 
 
 def _read_submission(output: str) -> tuple[str, str] | None:
@@ -141,9 +136,7 @@ def cancel_left_jobs(jobs_file: str) -> list[str] | None:
         known = msgspec.json.decode(Path(jobs_file).read_bytes(), type=SlurmJobs)
     except (OSError, msgspec.DecodeError):
         return None
-    here = this_machine()
-    machine = Machine(*known.machine or ("", ""))
-    if not (machine.key == here.key or machine.was_rebooted(here)):
+    if not Machine(*known.machine or ("", "")).is_or_was(this_machine()):
         return None  # login nodes can share the runtime folder
     jobs = _find_marked(known)
     _cancel(known, jobs)

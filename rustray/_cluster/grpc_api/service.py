@@ -126,10 +126,17 @@ class GrpcServer:
     async def start(self, host: str, port: int) -> str:
         """Start the server and return its address "host:port". Port 0 selects a free port. Raises ClusterStartError."""
         address = await self._channels.start(host, port)
-        self._sweeping = asyncio.get_running_loop().create_task(self._sweep())
+        self._sweeping = asyncio.create_task(self._sweep())
         return address
 
     async def stop(self) -> None:
+        """Stop the service. A failure is only logged, so that the node can still stop."""
+        try:
+            await self._close_sessions()
+        except (errors.RustRayError, OSError):
+            log.exception("the gRPC service did not stop")
+
+    async def _close_sessions(self) -> None:
         await self._channels.stop()
         if self._sweeping is not None:
             self._sweeping.cancel()
@@ -262,7 +269,7 @@ class GrpcServer:
 
     @_with_status
     async def CancelTask(self, request: pb.CancelTaskRequest, context: Context) -> pb.CancelTaskReply:
-        recursive = request.recursive if request.HasField("recursive") else True
+        recursive = request.recursive or not request.HasField("recursive")
         async with self._session(request.session) as session:
             await self._in_thread(session.driver.cancel, request.ref, request.force, recursive)
         return pb.CancelTaskReply()
@@ -292,8 +299,9 @@ class GrpcServer:
     @_with_status
     async def GetActor(self, request: pb.GetActorRequest, context: Context) -> pb.ActorReply:
         async with self._session(request.session) as session:
-            find = session.driver.find_actor
-            return _actor_reply(await self._in_thread(find, request.name, request.namespace))
+            return _actor_reply(
+                await self._in_thread(session.driver.find_actor, request.name, request.namespace)
+            )
 
     @_with_status
     async def CallActor(self, request: pb.CallActorRequest, context: Context) -> pb.SubmitTaskReply:
@@ -436,9 +444,9 @@ def _from_row(kind: Callable[..., T], row: Mapping[str, Any], **changed: Any) ->
 
 def code_of(code: pb.Code, kind: str) -> object:
     """Return the function or class of a request. `kind` names it in the error."""
-    if code.WhichOneof("kind") == "pickle":
+    if code.HasField("pickle"):
         return DeferredCall(plain_call.load_code, code.pickle)
-    if code.WhichOneof("kind") == "path":
+    if code.HasField("path"):
         return DeferredCall(plain_call.import_code, code.path)
     raise OptionError(f"The {kind} is missing. Give its pickle, or its path 'module:qualified.name'.")
 

@@ -17,7 +17,6 @@ import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import rustray._pickling as serialization
 from rustray._api.actors import ActorHandle, ActorMethod, ClassFacts, create_actor
@@ -29,7 +28,7 @@ from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._base.wire.builds import VERSIONS
 from rustray._base.wire.codec import from_plain
 from rustray._base.wire.messages.client_node import Hello
-from rustray._base.wire.messages.queries import FindActor, Query
+from rustray._base.wire.messages.queries import FindActor
 from rustray._base.wire.messages.specs import JobSpec
 from rustray._client.actor_target import Method
 from rustray._client.node_backend import NodeBackend
@@ -40,7 +39,6 @@ from rustray._client.session import Session
 from rustray._client.tasks import TaskTemplate
 from rustray._worker import plain_call
 
-T = TypeVar("T")
 CONNECT_TIMEOUT_S = 10.0
 MAX_IDS = 100_000
 """Maximum number of objects and actors that a session refers to."""
@@ -89,18 +87,12 @@ class DriverSession:
         self._session = Session(NodeBackend(sock, Hello(VERSIONS, "driver", hello)))
         self._session.start(CONNECT_TIMEOUT_S)
         self._session.info["runtime_env"] = prepared
+        self.namespace: str = self._session.info["namespace"]
+        self.query = self._session.requests.query
         self._refs: dict[bytes, ObjectRef] = {}
         self._actors: dict[bytes, ActorHandle] = {}
         self._functions: dict[bytes, Target] = {}
         self.classes: dict[bytes, ClassFacts] = {}
-
-    @property
-    def namespace(self) -> str:
-        namespace: str = self._session.info["namespace"]
-        return namespace
-
-    def query(self, query: Query[T]) -> T:
-        return self._session.requests.query(query)
 
     def close(self) -> None:
         """End the job with its tasks, actors and objects."""
@@ -330,9 +322,7 @@ class ClientSession:
 class ClientSessions(dict[bytes, ClientSession]):
     """All client sessions by id. The caller closes the driver sessions of removed sessions."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._opening = 0
+    _opening = 0
 
     @contextmanager
     def opening(self) -> Iterator[None]:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 from rustray._base.model.ids import NO_CLIENT, NO_JOB, JobNumber, LeaseNumber
 from rustray._base.model.resources import Resources
-from rustray._base.wire.messages.node_head import ActorProcess, StartActor
+from rustray._base.wire.messages.node_head import ActorProcess, Evict, Grant, LeaseReturned, StartActor
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._cluster.head import commands, state_records
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared, Then
@@ -63,7 +63,7 @@ class ActorStarts(HeadPart):
         """By actor, the number of commands that end its incarnation and are not committed yet."""
         self._exits: dict[bytes, tuple[str, int]] = {}
         """By actor, the node that will report the end of its process, and the incarnation."""
-        self._postponed: dict[bytes, events.Grant] = {}
+        self._postponed: dict[bytes, Grant] = {}
         self._delayed: set[bytes] = set()
         """Actors with a postponed grant that wait for the end of their restart delay."""
         self._paused: dict[bytes, float] = {}
@@ -79,7 +79,7 @@ class ActorStarts(HeadPart):
 
     def remove(self, actor: bytes) -> bool:
         """Remove a dead actor. Return False if it was removed before."""
-        self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
+        self._withdraw_demand(actor)
         self.start_postponed(actor)
         self.backoff.forget(actor)
         self.unreported.discard(actor)
@@ -92,10 +92,6 @@ class ActorStarts(HeadPart):
             if actor not in self.unreported:
                 self.demand(actor)
 
-    def wait_for_report(self, actor: bytes) -> None:
-        """Do not start this restored actor before the nodes have reported, because it may be running."""
-        self.unreported.add(actor)
-
     def demand(self, actor: bytes) -> None:
         """Request a lease for the actor, now and after each death."""
         self.unreported.discard(actor)
@@ -103,6 +99,9 @@ class ActorStarts(HeadPart):
             self._demand_later(actor, WAIT_FOR_TASKS_S)
             return
         self._step(events.DemandChanged(actor, HEAD_CLIENT, 1))
+
+    def _withdraw_demand(self, actor: bytes) -> None:
+        self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
 
     def _must_wait_for_tasks(self, actor: bytes) -> bool:
         """A new actor must not take the last slot that waiting tasks can use, because it could keep it forever."""
@@ -130,7 +129,7 @@ class ActorStarts(HeadPart):
 
     # -- starting --------------------------------------------------------------------------------------
 
-    def start(self, grant: events.Grant, link: ConnectedNode) -> bool:
+    def start(self, grant: Grant, link: ConnectedNode) -> bool:
         """Start an actor on its new lease, or postpone the start. Return False if the lease is not for an actor."""
         actor = grant.key
         if grant.client != HEAD_CLIENT or actor not in self.specs:
@@ -141,14 +140,14 @@ class ActorStarts(HeadPart):
             return True
         if record.state == state_records.DEAD:
             # One command has ended several actors. `remove` will be called for this actor.
-            self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
-            self._step(events.LeaseReturned(grant.lease))
+            self._withdraw_demand(actor)
+            self._step(LeaseReturned(grant.lease))
             return True
         if self._must_wait_for_tasks(actor):
             # `demand` has made the same check, but that is not enough. The scheduler does not see tasks that wait in a
             # worker. They return to their queue only when their lease is revoked for this actor. If the actor then took
             # the slot, it could keep it forever, and these tasks would never get a CPU.
-            self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
+            self._withdraw_demand(actor)
             self._declined.append(grant.lease)
             self._wake_at(self._now())
             self._demand_later(actor, WAIT_FOR_TASKS_S)
@@ -175,12 +174,12 @@ class ActorStarts(HeadPart):
             return
         link = self._nodes.by_name.get(grant.node)
         if link is None or not self.start(grant, link):
-            self._step(events.LeaseReturned(grant.lease))
+            self._step(LeaseReturned(grant.lease))
 
     def tick(self, now: float) -> None:
         """Return the declined leases, and start the actors whose delay has ended."""
         while self._declined:
-            self._step(events.LeaseReturned(self._declined.pop()))
+            self._step(LeaseReturned(self._declined.pop()))
         for actor in [actor for actor in self._delayed if now >= self.backoff.start_time(actor)]:
             self.start_postponed(actor)
         for actor in [actor for actor, end in self._paused.items() if now >= end]:
@@ -192,16 +191,16 @@ class ActorStarts(HeadPart):
 
     def pause(self, actor: bytes) -> None:
         """Release the resources of an actor that has not started. The task that creates its argument may need them."""
-        self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
+        self._withdraw_demand(actor)
         self._demand_later(actor, PAUSE_S)
 
-    def on_evict(self, action: events.Evict) -> None:
+    def on_evict(self, action: Evict) -> None:
         """The scheduler revokes a lease. Its node ends the worker, unless the start of the actor is postponed."""
         for actor, grant in self._postponed.items():
             if grant.lease == action.lease:
                 del self._postponed[actor]
                 self._delayed.discard(actor)
-                self._step(events.LeaseReturned(grant.lease))
+                self._step(LeaseReturned(grant.lease))
                 return
         self._nodes.to_node(action.node, action)
 

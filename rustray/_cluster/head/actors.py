@@ -9,20 +9,20 @@ from rustray._base.errors import (
     ActorDiedError,
     InfeasibleError,
     RustRayError,
-    error_packing,
 )
+from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model import ids
 from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.wire import disk_format
 from rustray._base.wire.codec import from_plain, to_plain
-from rustray._base.wire.messages import Dispatcher, client_node, node_head
+from rustray._base.wire.messages import client_node, node_head
 from rustray._base.wire.messages.queries import DescribeActor, FoundActor, ReplaceActorCode
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._base.wire.messages.tasks import RunTasks
 from rustray._cluster.head import commands, state_records
 from rustray._cluster.head.actor_starts import ActorStarts, actor_event
-from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, refusal
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, QueryHandlers, Responder, Shared, refusal
 from rustray._cluster.head.jobs import Jobs
 from rustray._cluster.head.state_records import ActorResult, Result
 
@@ -121,9 +121,7 @@ class ActorRegistry(HeadPart):
         if message.request:
             Responder(self._nodes, message.client, message.request).fail(error)
         else:
-            self._callers.record_error(
-                client_node.ActorDead(message.actor, error=error_packing.pack_system_error(error))
-            )
+            self._callers.record_error(message.actor, pack_system_error(error))
             self._callers.on_refused(message.actor, message.client)
 
     def on_actor_arguments(self, message: client_node.ActorArguments, _node: str) -> None:
@@ -138,26 +136,25 @@ class ActorRegistry(HeadPart):
 
     def refuse_arguments(self, actor: bytes, error: RustRayError) -> None:
         """The arguments cannot be stored, so the actor cannot start."""
-        self._callers.record_error(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
+        self._callers.record_error(actor, pack_system_error(error))
         self.fail(actor, str(error), restart=False)
 
     def on_infeasible(self, actor: bytes, text: str) -> None:
         """The actor has no process, and it fits on no node."""
-        record = self._state.actors.get(actor)
-        if record is None or record.state == state_records.DEAD:
+        record = self._state.living_actor(actor)
+        if record is None:
             return
         if record.incarnation:
             self.fail(actor, f"{record.cause}, and it cannot be started again: {text}", restart=False)
             return
         error = InfeasibleError(f"Actor {self.specs[actor]['name']} can never be placed: {text}")
-        self._callers.record_error(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
+        self._callers.record_error(actor, pack_system_error(error))
         self.fail(actor, f"it cannot be placed: {text}", restart=False)
 
     # -- life ------------------------------------------------------------------------------------------
 
-    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
-        handlers.on(ReplaceActorCode, self._replace_code)
-        handlers.on(DescribeActor, self._describe)
+    def add_queries(self, handlers: QueryHandlers) -> None:
+        handlers.add(self._replace_code, self._describe)
 
     def _describe(self, query: DescribeActor, answer: Responder) -> None:
         answer(self.specs[query.actor]["handle"] if query.actor in self.specs else None)
@@ -227,9 +224,7 @@ class ActorRegistry(HeadPart):
 
     def on_actor_failed(self, message: client_node.ActorFailed, _node: str) -> None:
         """The constructor raised, or one of its arguments is an error. Another start would fail again."""
-        self._callers.record_error(
-            client_node.ActorDead(message.actor, error=message.error, in_constructor=True)
-        )
+        self._callers.record_error(message.actor, message.error, in_constructor=True)
         self.fail(message.actor, "its constructor failed", restart=False)
 
     def on_actor_exited(self, message: node_head.ActorExited, _node: str) -> None:
@@ -273,8 +268,8 @@ class ActorRegistry(HeadPart):
     def on_actor_unreferenced(self, message: client_node.ActorUnreferenced, _node: str) -> None:
         """No process has a handle to the actor. It ends after its current calls, unless it is detached."""
         actor = message.actor
-        record = self._state.actors.get(actor)
-        if record is None or record.state == state_records.DEAD or record.detached:
+        record = self._state.living_actor(actor)
+        if record is None or record.detached:
             return
         was_alive = record.state == state_records.ALIVE
         node = record.node
@@ -297,8 +292,8 @@ class ActorRegistry(HeadPart):
 
         With `stop`, its process is stopped if it still runs.
         """
-        record = self._state.actors.get(actor)
-        if record is None or record.state == state_records.DEAD:
+        record = self._state.living_actor(actor)
+        if record is None:
             return
 
         def failed(result: Result) -> None:
@@ -339,9 +334,7 @@ class ActorRegistry(HeadPart):
 
     def restore(self) -> None:
         """Add the actors of the replicated state."""
-        for record in list(self._state.actors.values()):
-            if record.state == state_records.DEAD:
-                continue
+        for record in self._state.living_actors():
             try:
                 spec = from_plain(disk_format.decode(record.spec), ActorSpec)
                 if record.arguments:
@@ -352,7 +345,7 @@ class ActorRegistry(HeadPart):
                 cause = f"the new leader cannot read its description: {type(error).__name__}: {error}"
                 self.fail(record.id, cause, restart=False)
             else:
-                self._starts.wait_for_report(record.id)
+                self._starts.unreported.add(record.id)
 
     def on_report(
         self, link: ConnectedNode, report: node_head.NodeReport, clients: set[ClientNumber]
@@ -361,8 +354,8 @@ class ActorRegistry(HeadPart):
         workers = {}
         for actor, worker, incarnation in report.actors:
             workers[actor] = worker
-            record = self._state.actors.get(actor)
-            if record is None or record.state == state_records.DEAD or record.incarnation != incarnation:
+            record = self._state.living_actor(actor)
+            if record is None or record.incarnation != incarnation:
                 link.send(node_head.StopActor(actor, "kill", REPLACED))
             elif actor in self._starts.unreported:
                 self._starts.demand(actor)
@@ -384,8 +377,8 @@ class ActorRegistry(HeadPart):
     def on_all_joined(self) -> None:
         """All nodes have reported. Start the actors that no node runs, and end the actors whose creator has ended."""
         members = self._state.member_numbers()
-        for record in list(self._state.actors.values()):
-            if record.state != state_records.DEAD and ids.owner_node_of(record.id) not in members:
+        for record in self._state.living_actors():
+            if ids.owner_node_of(record.id) not in members:
                 self.on_creator_ended(record)
         self._start_unreported()
 
@@ -402,8 +395,8 @@ class ActorRegistry(HeadPart):
 
     def end_created_on(self, number: int) -> None:
         """A node was lost. End the actors that its clients created."""
-        for record in list(self._state.actors.values()):
-            if record.state != state_records.DEAD and ids.owner_node_of(record.id) == number:
+        for record in self._state.living_actors():
+            if ids.owner_node_of(record.id) == number:
                 self.on_creator_ended(record)
 
 
@@ -505,9 +498,9 @@ class ActorCallers(HeadPart):
         for client in {creator, *clients}:
             self._send_dead(client, actor)
 
-    def record_error(self, message: client_node.ActorDead) -> None:
+    def record_error(self, actor: bytes, error: bytes, in_constructor: bool = False) -> None:
         """Keep the error that calls of a dead actor raise."""
-        self._errors[message.actor] = message
+        self._errors[actor] = client_node.ActorDead(actor, error=error, in_constructor=in_constructor)
         if len(self._errors) > ERRORS_KEPT:
             del self._errors[next(iter(self._errors))]
 

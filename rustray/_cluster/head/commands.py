@@ -234,19 +234,13 @@ def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -
 
     -> {"killed": [actor, ...]}.
     """
-    record = state.jobs.get(job)
-    if record is None:
-        raise CommandRefused("unknown_job", f"there is no job {job}")
+    record = _active_job(state, job)
     if record.end is not None:
         raise CommandRefused("job_ended", f"job {job} has already ended")
     record.end = time
     record.cause = cause
     reason = f"its job {job} has ended"
-    killed = [
-        actor
-        for actor in state.actors.values()
-        if actor.job == job and not actor.detached and actor.state != state_records.DEAD
-    ]
+    killed = [actor for actor in state.living_actors() if actor.job == job and not actor.detached]
     for actor in killed:
         _end_actor(state, actor, reason)
     _remove_groups_of(state, job, b"", reason)
@@ -355,8 +349,8 @@ def actor_arguments(state: ClusterState, actor: bytes, arguments: bytes) -> Resu
 @command()
 def replace_actor_spec(state: ClusterState, actor: bytes, spec: bytes) -> Result:
     """The actor has taken new code. `spec` includes the arguments of the constructor."""
-    record = state.actors.get(actor)
-    if record is None or record.state == state_records.DEAD:
+    record = state.living_actor(actor)
+    if record is None:
         raise CommandRefused("unknown_actor", f"there is no living actor {actor.hex()}")
     record.spec = spec
     record.arguments = b""
@@ -386,16 +380,14 @@ def actor_failed(
     -> {"state": "RESTARTING" or "DEAD", "incarnation": the next or the last one}.
     """
     record = _find_actor(state, actor, state_records.DEAD, incarnation)
-    _restart_or_end(state, record, cause, restart)
-    return {"state": record.state, "incarnation": record.incarnation}
+    return _restart_or_end(state, record, cause, restart)
 
 
 @command(upkeep=1 / 4)
 def kill_actor(state: ClusterState, actor: bytes, cause: str, no_restart: bool = True) -> ActorResult:
     """Kill the current incarnation. -> the same result as `actor_failed`."""
     record = _find_actor(state, actor, state_records.DEAD, None)
-    _restart_or_end(state, record, cause, not no_restart)
-    return {"state": record.state, "incarnation": record.incarnation}
+    return _restart_or_end(state, record, cause, not no_restart)
 
 
 def _find_actor(state: ClusterState, actor: bytes, new_state: str, incarnation: int | None) -> ActorRecord:
@@ -412,16 +404,21 @@ def _find_actor(state: ClusterState, actor: bytes, new_state: str, incarnation: 
     return record
 
 
-def _restart_or_end(state: ClusterState, actor: ActorRecord, cause: str, restart: bool = True) -> None:
+def _restart_or_end(state: ClusterState, actor: ActorRecord, cause: str, restart: bool = True) -> ActorResult:
     """The process of the actor has ended."""
     may_restart = restart and (actor.max_restarts < 0 or actor.restarts < actor.max_restarts)
-    if not may_restart:
+    if may_restart:
+        _leave_process(actor, state_records.RESTARTING, cause)
+        actor.restarts += 1
+        actor.incarnation += 1
+    else:
         _end_actor(state, actor, cause)
-        return
-    actor.state = state_records.RESTARTING
+    return {"state": actor.state, "incarnation": actor.incarnation}
+
+
+def _leave_process(actor: ActorRecord, new_state: str, cause: str) -> None:
+    actor.state = new_state
     actor.cause = cause
-    actor.restarts += 1
-    actor.incarnation += 1
     actor.node = ""
     actor.worker = NO_CLIENT
     actor.pid = 0
@@ -429,11 +426,7 @@ def _restart_or_end(state: ClusterState, actor: ActorRecord, cause: str, restart
 
 def _end_actor(state: ClusterState, actor: ActorRecord, cause: str) -> None:
     """The actor is dead. Its placement groups end, and so does its job if this was the last detached actor."""
-    actor.state = state_records.DEAD
-    actor.cause = cause
-    actor.node = ""
-    actor.worker = NO_CLIENT
-    actor.pid = 0
+    _leave_process(actor, state_records.DEAD, cause)
     actor.spec = actor.arguments = b""
     if actor.name:
         del state.names[actor.namespace, actor.name]

@@ -19,11 +19,14 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import InitVar, dataclass, field
 from typing import NamedTuple, Protocol, cast
 
+from msgspec.structs import astuple
+
+from rustray._base.entity import entity
 from rustray._base.errors import NotCommittedError, OptionError, RustRayError, SessionError, error_packing
 from rustray._base.model import ids
 from rustray._base.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray._base.model.rows import HeadRow
-from rustray._base.wire.messages import Message
+from rustray._base.wire.messages import Dispatcher, Message
 from rustray._base.wire.messages.client_node import ActorArguments, Answer, Ask, CreateActor
 from rustray._base.wire.messages.directions import Acknowledged, HeadToNode, NodeToClient, Reported
 from rustray._base.wire.messages.node_head import StartJob, ToClient
@@ -62,7 +65,7 @@ Send = Callable[[HeadToNode], None]
 Done = Callable[[], None]
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@entity
 class ConnectedNode:
     """A connected node, with the jobs, scheduling classes and clients that it knows.
 
@@ -166,7 +169,16 @@ class Responder(NamedTuple):
         self.nodes.to_client(self.client, Answer(self.request, error=packed))
 
 
-@dataclass(eq=False, repr=False, slots=True)
+class QueryHandlers(Dispatcher[[Responder]]):
+    """The handlers of all queries. A handler gets the query and its `Responder`, and may answer later."""
+
+    def add_readers(self, readers: Mapping[type[Message], Callable[..., object]]) -> None:
+        """Answer each class of queries at once with a function, whose arguments are the fields of the query."""
+        for kind in readers:
+            self.on(kind, lambda query, answer: answer(readers[type(query)](*astuple(query))))
+
+
+@entity
 class _Handling:
     """A message that is being handled. `submitted` and `pending` count its commands."""
 

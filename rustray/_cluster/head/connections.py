@@ -18,9 +18,10 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING
 
+from rustray._base.entity import entity
 from rustray._base.model.ids import NO_NODE, NodeNumber
 from rustray._base.model.rows import NODE_LEFT
 from rustray._base.wire.builds import version_mismatch
@@ -44,7 +45,7 @@ IDLE_BEAT_S = 1.0
 """The time between two heartbeats of a single head while nothing changes. Each heartbeat costs 1 ms of CPU time."""
 
 
-@dataclass(eq=False, slots=True)
+@entity
 class _NodeConnection:
     """The connection of one node. `received` and `closed` are times."""
 
@@ -143,11 +144,7 @@ class NodeConnections:
                 previous.channel.close()
             connection.number = number
             self._connections[name] = connection
-            members = [
-                self.head.members.describe(node)
-                for node in self.head.state.nodes.values()
-                if node.removed is None
-            ]
+            members = [self.head.members.describe(node) for node in self.head.state.member_nodes()]
             self._send(connection, node_head.Joined(number, self.head.epoch, members, self._heads))
 
         def refused(result: Result) -> None:

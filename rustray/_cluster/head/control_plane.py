@@ -14,7 +14,7 @@ from typing import assert_never, cast
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.wire.boundary import ErrorBoundary
 from rustray._base.wire.messages import Dispatcher, Message, client_node, messages_of, node_head
-from rustray._base.wire.messages.queries import GetIdleState, SetIdleLimit
+from rustray._base.wire.messages.queries import GetIdleState
 from rustray._cluster.head import commands
 from rustray._cluster.head.actor_starts import ActorStarts
 from rustray._cluster.head.actors import ActorCallers, ActorRegistry
@@ -97,19 +97,8 @@ class Head:
             log, nodes, f"epoch{epoch}" if may_grow else "", self.handlers, self.refuse, self._on_result
         )
         self.scheduler = Scheduler(first_lease=epoch << 32, recovering=True)
-        status = self.scheduler.status
-        step = self.step
-        self.status = status
-        shared = Shared(
-            state=log.state,
-            now=now,
-            wall=wall,
-            commits=commits,
-            nodes=nodes,
-            status=status,
-            step=step,
-            wake_at=wake_at,
-        )
+        self.status = self.scheduler.status
+        shared = Shared(log.state, now, wall, commits, nodes, self.status, self.step, wake_at)
         classes = TaskClasses()
         metrics = self.metrics = NodeMetrics(shared, history or History(), epoch)
         run_times = self.run_times = FunctionEstimates(shared, classes)
@@ -120,12 +109,12 @@ class Head:
         actors = self.actors = ActorRegistry(shared, jobs, starts, callers)
         leases = self._leases = Leases(shared, classes, run_times, jobs, starts, actors, _may_grow=may_grow)
         members = self.members = NodeMembership(
-            shared=shared,
-            metrics=metrics,
-            jobs=jobs,
-            leases=leases,
-            actors=actors,
-            starts=starts,
+            shared,
+            metrics,
+            jobs,
+            leases,
+            actors,
+            starts,
             accepts_connections=accepts_connections,
             disconnect=disconnect,
         )
@@ -140,53 +129,55 @@ class Head:
             part.add_queries(self.queries.handlers)
 
         self.idle_stop = IdleStop(shared, idle_s)
-        self.queries.handlers.on(GetIdleState, lambda _query, answer: answer(self.idle_stop.state()))
-        self.queries.handlers.on(SetIdleLimit, self.idle_stop.on_limit)
+        self.queries.handlers.add_readers({GetIdleState: self.idle_stop.state})
+        self.queries.handlers.add(self.idle_stop.on_limit)
 
         on = self.handlers.on
-        on(client_node.Ask, self.queries.on_ask)
-        on(node_head.StartJob, jobs.on_start_job)
         on(node_head.EndJob, lambda message, _node: jobs.end(message.job))
-        on(client_node.ProgramImports, jobs.on_imports)
-        on(node_head.ClientGone, self._on_client_gone)
-        on(client_node.AddClass, leases.on_class)
         on(client_node.ClassesUnused, lambda message, node: leases.on_unused(node, message.keys))
-        on(client_node.NeedLeases, leases.on_demand)
         for kind in messages_of(node_head.LeaseEvent):
-            on(kind, lambda event, _node: step(cast(events.Event, event)))
-        on(client_node.CreateActor, actors.on_create_actor)
-        on(client_node.ActorArguments, actors.on_actor_arguments)
-        on(node_head.ActorReady, actors.on_actor_ready)
-        on(client_node.ActorFailed, actors.on_actor_failed)
+            on(kind, lambda event, _node: self.step(cast(events.Event, event)))
         on(
             client_node.ActorEnded,
             lambda end, _node: actors.fail(end.actor, end.reason, restart=False, stop=False),
         )
-        on(node_head.ActorExited, actors.on_actor_exited)
-        on(client_node.KillActor, actors.on_kill_actor)
-        on(client_node.ActorUnreferenced, actors.on_actor_unreferenced)
-        on(client_node.ConnectActor, callers.on_connect_actor)
-        on(node_head.Draining, self._on_draining)
-        on(node_head.WorkersDelayed, members.on_workers_delayed)
-        on(node_head.Unreachable, members.on_unreachable)
-        on(node_head.SlurmJobChanged, members.on_slurm_job_changed)
-        on(node_head.PackagesChanged, members.on_packages_changed)
-        on(node_head.UsageSample, metrics.on_sample)
-        on(node_head.KilledForMemory, metrics.on_killed_for_memory)
-        on(node_head.TaskReport, metrics.on_task_report)
-        on(client_node.MeasuredRunTimes, run_times.on_run_times)
-        on(node_head.WorkerMemory, run_times.on_worker_memory)
-        on(node_head.Gathered, remote.on_gathered)
-        on(node_head.LoadsGathered, remote.on_loads)
-        on(client_node.TaskDescribed, remote.on_described)
-        on(node_head.CheckKept, named.on_check_kept)
-        on(node_head.Copied, named.on_copied)
-        on(node_head.Replicate, named.on_replicate)
-        on(node_head.Backups, named.on_backups)
-        on(node_head.Locate, named.on_locate)
-        on(node_head.DurableRecords, durable.on_records)
-        on(node_head.DurableWritten, durable.on_written)
-        on(node_head.DurableLoaded, durable.on_loaded)
+        self.handlers.add(
+            self.queries.on_ask,
+            jobs.on_start_job,
+            jobs.on_imports,
+            self._on_client_gone,
+            leases.on_class,
+            leases.on_demand,
+            actors.on_create_actor,
+            actors.on_actor_arguments,
+            actors.on_actor_ready,
+            actors.on_actor_failed,
+            actors.on_actor_exited,
+            actors.on_kill_actor,
+            actors.on_actor_unreferenced,
+            callers.on_connect_actor,
+            self._on_draining,
+            members.on_workers_delayed,
+            members.on_unreachable,
+            members.on_slurm_job_changed,
+            members.on_packages_changed,
+            metrics.on_sample,
+            metrics.on_killed_for_memory,
+            metrics.on_task_report,
+            run_times.on_run_times,
+            run_times.on_worker_memory,
+            remote.on_gathered,
+            remote.on_loads,
+            remote.on_described,
+            named.on_check_kept,
+            named.on_copied,
+            named.on_replicate,
+            named.on_backups,
+            named.on_locate,
+            durable.on_records,
+            durable.on_written,
+            durable.on_loaded,
+        )
 
         jobs.restore()
         groups.restore()
@@ -235,15 +226,15 @@ class Head:
             self._on_change()
         for action in actions:
             match action:
-                case events.Grant():
+                case node_head.Grant():
                     self._leases.on_grant(action)
-                case events.Revoke():
+                case client_node.Revoke():
                     self.nodes.to_node_of(action.client, action)
-                case events.Suspend() | events.Resume():
+                case node_head.Suspend() | node_head.Resume():
                     self.nodes.to_node(action.node, action)
-                case events.MemoryLimited():
+                case client_node.MemoryLimited():
                     self.nodes.to_client(action.client, action)
-                case events.Evict():
+                case node_head.Evict():
                     self.starts.on_evict(action)
                 case events.Infeasible():
                     self._leases.on_infeasible(action)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from rustray._base.errors import ObjectLostError, VersionGoneError
 from rustray._base.model.ids import ClientNumber, node_of
-from rustray._base.wire.messages import Dispatcher, node_head
+from rustray._base.wire.messages import node_head
 from rustray._base.wire.messages.queries import CommitVersions, LoadVersion
 from rustray._cluster.head import version_commands
-from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, Then
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, QueryHandlers, Responder, Shared, Then
 from rustray._cluster.head.state_records import CommitResult, Result
 from rustray._cluster.head.versions import Change, new_change
 
@@ -104,15 +104,14 @@ class DurableStores(HeadPart):
 
     # -- loads
 
-    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
-        handlers.on(LoadVersion, self._load)
+    def add_queries(self, handlers: QueryHandlers) -> None:
+        handlers.add(self._load)
 
     def _load(self, query: LoadVersion, answer: Responder) -> None:
         """The client repeats this query until it has an answer. So the loss of the chosen node needs no handling."""
-        namespace = query.namespace
         name = query.name
         number = query.version
-        versions = self._state.versions.named(namespace, name).versions
+        versions = self._state.versions.named(query.namespace, name).versions
         version = next((candidate for candidate in versions if candidate.number == number), None)
         if version is None:
             answer.fail(VersionGoneError(f"Version {number} of {name!r} was removed."))
@@ -123,7 +122,7 @@ class DurableStores(HeadPart):
             connected = [link for node in nodes if (link := self._nodes.by_number.get(node)) is not None]
             if connected:
                 link = min(connected, key=lambda link: link.number != node_of(query.client))
-                link.send(node_head.DurableLoad(namespace, name, version.key))
+                link.send(node_head.DurableLoad(query.namespace, name, version.key))
         else:
             text = (
                 f"Version {number} of {name!r} is in a durable store that no node of this cluster has. Start a node "

@@ -5,7 +5,6 @@ from __future__ import annotations
 from rustray._base.model.ids import is_internal_name
 from rustray._base.text import counted
 from rustray._base.wire.messages.queries import IdleState, SetIdleLimit
-from rustray._cluster.head import state_records
 from rustray._cluster.head.commits import HeadPart, Responder, Shared
 
 
@@ -21,11 +20,7 @@ class IdleStop(HeadPart):
     def _users(self) -> list[str]:
         """Describe what needs the cluster. A cell server ends when its results are delivered or on disk."""
         state = self._state
-        actors = [
-            actor.name
-            for actor in state.actors.values()
-            if actor.detached and actor.state != state_records.DEAD
-        ]
+        actors = [actor.name for actor in state.living_actors() if actor.detached]
         servers = sum(map(is_internal_name, actors))
         counts = {"program": len(state.running_jobs())}
         counts["detached actor"] = len(actors) - servers

@@ -15,7 +15,7 @@ from rustray._base.wire.messages import FieldError
 from rustray._base.wire.messages.client_node import MeasuredRunTimes, ProgramImports
 from rustray._base.wire.messages.node_head import EndJob, JobInfo, JobStarted, StartJob, WorkerMemory
 from rustray._base.wire.messages.specs import ClassSpec, JobOptions
-from rustray._cluster.head import commands, state_records
+from rustray._cluster.head import commands
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared, refusal
 from rustray._cluster.head.state_records import EndJobResult, StartJobResult
 from rustray._cluster.scheduler import events
@@ -132,8 +132,7 @@ class Jobs(HeadPart):
 
     def forget(self, job: JobNumber) -> None:
         """Remove an ended job and its classes from the scheduler, unless one of its actors is alive."""
-        living = (actor for actor in self._state.actors.values() if actor.state != state_records.DEAD)
-        if job in self._ended and all(actor.job != job for actor in living):
+        if job in self._ended and all(actor.job != job for actor in self._state.living_actors()):
             self._ended.discard(job)
             self._step(events.JobEnded(job))
             removed = [key for key, record in self._classes.items() if record.job == job]
@@ -258,16 +257,16 @@ class FunctionEstimates(HeadPart):
             if count > 0 and 0 <= seconds <= MAX_SECONDS * count and (function := self._function_of(key)):
                 function.add_tasks(count, seconds / count)
                 self._classes[key].measured.add_tasks(count, seconds / count)
-                self._update_scheduler(key)
+                self._update_scheduler(key, function)
 
     def on_worker_memory(self, message: WorkerMemory, node: str) -> None:
-        keys: dict[bytes, None] = {}
+        changed = {}
         for key, size, growing in message.sizes.values():
             if size <= MAX_BYTES and (function := self._function_of(key)):
                 function.add_memory(size, growing, self._now())
-                keys[key] = None
-        for key in keys:
-            self._update_scheduler(key)
+                changed[key] = function
+        for key, function in changed.items():
+            self._update_scheduler(key, function)
         self._step(events.NodeMemory(node, message.space, message.sizes))
 
     def _function_of(self, key: bytes) -> Estimate | None:
@@ -280,9 +279,7 @@ class FunctionEstimates(HeadPart):
             del self._functions[next(iter(self._functions))]
         return function
 
-    def _update_scheduler(self, key: bytes) -> None:
-        estimate = self.estimate(self._classes.spec_of(key))
-        assert estimate is not None
+    def _update_scheduler(self, key: bytes, estimate: Estimate) -> None:
         self._step(events.EstimateChanged(key, estimate.run_s, estimate.memory, self._classes[key].typical_s))
 
     def functions(self) -> list[EstimateRow]:

@@ -5,9 +5,8 @@ from __future__ import annotations
 from rustray._base.model.launches import SILENT_S, Launch, choose_launcher
 from rustray._base.model.resources import MEMORY, UNIT
 from rustray._base.text.launches import too_large_text
-from rustray._base.wire.messages import Dispatcher
 from rustray._base.wire.messages.queries import FindLargerMemory, GetWorkload, ListLaunches, ReportLaunches
-from rustray._cluster.head.commits import HeadPart, Responder, Shared
+from rustray._cluster.head.commits import HeadPart, QueryHandlers, Responder, Shared
 from rustray._cluster.head.leases import Leases
 from rustray._cluster.scheduler.events import LaunchesReported
 
@@ -21,11 +20,9 @@ class Launches(HeadPart):
         self._launches: list[Launch] = []
         self._reported = 0.0
 
-    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
-        handlers.on(ReportLaunches, self._on_report)
-        handlers.on(ListLaunches, lambda _query, answer: answer(self.current()))
-        handlers.on(GetWorkload, lambda _query, answer: answer(self._status.growth.workload()))
-        handlers.on(FindLargerMemory, self._on_find_larger)
+    def add_queries(self, handlers: QueryHandlers) -> None:
+        handlers.add_readers({ListLaunches: self.current, GetWorkload: self._status.growth.workload})
+        handlers.add(self._on_report, self._on_find_larger)
 
     def current(self) -> list[Launch]:
         if self._now() - self._reported < SILENT_S:

@@ -14,12 +14,21 @@ from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.model.resources import Resources
 from rustray._base.text import shortage_text
 from rustray._base.wire.messages.client_node import AddClass, ClassesUnused, ClassInfeasible, NeedLeases
-from rustray._base.wire.messages.node_head import KnownClass, NodeReport
+from rustray._base.wire.messages.node_head import (
+    Grant,
+    KnownClass,
+    LeaseBlocked,
+    LeaseResumed,
+    LeaseReturned,
+    LeaseSuspended,
+    LeaseUnblocked,
+    NodeReport,
+)
 from rustray._base.wire.messages.specs import ClassSpec
 from rustray._cluster.head.actor_starts import HEAD_CLIENT, ActorStarts
 from rustray._cluster.head.actors import ActorRegistry
 from rustray._cluster.head.commits import ConnectedNode, HeadPart
-from rustray._cluster.head.jobs import FunctionEstimates, Jobs, TaskClass, TaskClasses
+from rustray._cluster.head.jobs import Estimate, FunctionEstimates, Jobs, TaskClass, TaskClasses
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.events import Constraint, Infeasible
 
@@ -43,20 +52,19 @@ class Leases(HeadPart):
     """Infeasible classes by (class, client). They are checked again when all nodes have joined, or when it is known
     whether an actor restarts."""
 
-    def on_grant(self, action: events.Grant) -> None:
+    def on_grant(self, action: Grant) -> None:
         link = self._nodes.by_name.get(action.node)
         if link is None:
             return  # the node and its leases are being removed
         logs.debug("lease %d: granted to client %d on %s", action.lease, action.client, action.node)
         if self._starts.start(action, link):
             return
-        job = self._classes[action.key].job
-        spec = self._classes[action.key].spec
-        if not self._jobs.introduce(link, job):
+        cls = self._classes[action.key]
+        if not self._jobs.introduce(link, cls.job):
             return  # the job and its leases are being removed
         if action.key not in link.classes:
             link.classes.add(action.key)
-            link.send(AddClass(action.key, spec, job))
+            link.send(AddClass(action.key, cls.spec, cls.job))
         link.send(action)
 
     # -- scheduling classes ------------------------------------------------------------------------------
@@ -67,15 +75,15 @@ class Leases(HeadPart):
 
     def _add_class(self, link: ConnectedNode, key: bytes, job: JobNumber, spec: ClassSpec) -> None:
         if key not in self._classes:
-            estimate = self._run_times.estimate(spec)
+            estimate = self._run_times.estimate(spec) or Estimate()
             limit = spec.get("limit")
             event = events.ClassAdded(
                 key,
                 job,
                 spec["name"],
                 Resources.of(**spec["resources"]),
-                predicted=estimate.run_s if estimate is not None else None,
-                predicted_memory=estimate.memory if estimate is not None else 0,
+                predicted=estimate.run_s,
+                predicted_memory=estimate.memory,
                 priority=spec.get("priority", 0),
                 preemptible=spec.get("preemptible", True),
                 retriable=spec.get("retriable", False),
@@ -132,14 +140,14 @@ class Leases(HeadPart):
         reported = {lease.lease: lease for lease in leases}
         for number in status.leases_on(node):
             if number not in reported:
-                step(events.LeaseReturned(number))
+                step(LeaseReturned(number))
         adopted = set(status.leases_on(node))
         for number, lease in reported.items():
             if number not in adopted:
                 step(lease)
                 continue
-            step(events.LeaseBlocked(number) if lease.blocked else events.LeaseUnblocked(number))
-            step(events.LeaseSuspended(number) if lease.suspended else events.LeaseResumed(number))
+            step(LeaseBlocked(number) if lease.blocked else LeaseUnblocked(number))
+            step(LeaseSuspended(number) if lease.suspended else LeaseResumed(number))
             step(events.OrdersLost(number))
 
     def restore_demands(self, report: NodeReport, clients: Iterable[ClientNumber]) -> None:

@@ -250,9 +250,8 @@ class NodeMetrics(HeadPart):
         self._received[node] = self._wall()
 
     def on_sample(self, message: UsageSample, node: str) -> None:
-        gateway = self._nodes.is_gateway(node)
         self.on_heard(node)
-        self.samples.add(node, message, self._status.totals, gateway=gateway)
+        self.samples.add(node, message, self._status.totals, self._nodes.is_gateway(node))
         self.network[node] = message.links
 
     def on_watched(self) -> None:

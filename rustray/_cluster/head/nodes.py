@@ -88,7 +88,7 @@ class NodeMembership(HeadPart):
     def restore(self) -> None:
         """Wait for the nodes of the replicated state."""
         deadline = self._start + NODE_TIMEOUT_S
-        self._expected = {node.name: deadline for node in self._state.nodes.values() if node.removed is None}
+        self._expected = {node.name: deadline for node in self._state.member_nodes()}
         if not self._expected:
             self._settle()
 
@@ -164,8 +164,7 @@ class NodeMembership(HeadPart):
                 time_left = (info.get("job_end") or inf) - self._wall()
                 self._step(events.NodeAdded(name, total, labels, leases, memory, time_left))
             self._on_report(link, state)
-            if self._expected.pop(name, None) is not None and not self._expected:
-                self._settle()
+            self._stop_expecting(name)
 
         command = commands.add_node(
             name, address, dict(total), labels, number, hostname=info["hostname"], time=self._wall()
@@ -196,6 +195,10 @@ class NodeMembership(HeadPart):
             self._step(events.NodeDraining(link.name))
         self._leases.restore_demands(report, clients)
 
+    def _stop_expecting(self, name: str) -> None:
+        if self._expected.pop(name, None) is not None and not self._expected:
+            self._settle()
+
     def _settle(self) -> None:
         """Start granting leases. If no node is missing, also finish the recovery of jobs and actors."""
         if not self.settled:
@@ -219,7 +222,7 @@ class NodeMembership(HeadPart):
         self._remove_client(client)
 
     def _remove_client(self, client: ClientNumber) -> None:
-        self._step(events.ClientGone(client))
+        self._step(node_head.ClientGone(client))
         self._actors.on_client_gone(client)
 
     def on_packages_changed(self, message: PackagesChanged, node: str) -> None:
@@ -305,8 +308,7 @@ class NodeMembership(HeadPart):
         self._nodes.disconnected[name] = self._now()
         self._metrics.forget(name)
         self._nodes.to_all(self.describe(node))
-        if self._expected.pop(name, None) is not None and not self._expected:
-            self._settle()
+        self._stop_expecting(name)
 
     def on_node_lost(self, name: str, cause: str, silent_s: float = 0.0) -> None:
         """A node has died or left, `silent_s` seconds ago. Remove it with its leases, clients, jobs and actors."""

@@ -13,11 +13,10 @@ from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustR
 from rustray._base.model.ids import NO_JOB
 from rustray._base.model.resources import UNIT, Resources, parse_selector
 from rustray._base.model.rows import GroupRow
-from rustray._base.wire.messages import Dispatcher
 from rustray._base.wire.messages.queries import CreateGroup, FindGroup, FoundGroup, ListGroups, RemoveGroup
 from rustray._base.wire.messages.specs import GroupSpec
 from rustray._cluster.head import commands, state_records
-from rustray._cluster.head.commits import HeadPart, Responder, refusal
+from rustray._cluster.head.commits import HeadPart, QueryHandlers, Responder, refusal
 from rustray._cluster.head.state_records import Result
 from rustray._cluster.scheduler import events
 
@@ -31,7 +30,7 @@ class PlacementGroups(HeadPart):
         """Add the groups of the replicated state to the scheduler of a new leader, before it has any node."""
         for group in list(self._state.groups.values()):
             if group.state == state_records.REMOVED:
-                self._step(events.PlacementGroupRemoved(group.id))
+                self.release([group.id])
                 continue
             try:
                 self._add(group)
@@ -57,11 +56,8 @@ class PlacementGroups(HeadPart):
         for group in groups:
             self._step(events.PlacementGroupRemoved(group))
 
-    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
-        handlers.on(CreateGroup, self._create)
-        handlers.on(RemoveGroup, self._remove)
-        handlers.on(FindGroup, self._find)
-        handlers.on(ListGroups, self._list)
+    def add_queries(self, handlers: QueryHandlers) -> None:
+        handlers.add(self._create, self._remove, self._find, self._list)
 
     def _create(self, query: CreateGroup, answer: Responder) -> None:
         group = query.group

@@ -129,9 +129,22 @@ class ClusterState:
     def running_jobs(self) -> list[JobRecord]:
         return [job for job in self.jobs.values() if job.end is None]
 
+    def living_actors(self) -> list[ActorRecord]:
+        """Return the actors that are not dead. Some of them may wait for a start."""
+        return [actor for actor in self.actors.values() if actor.state != DEAD]
+
+    def living_actor(self, actor: bytes) -> ActorRecord | None:
+        """Return the record of an actor, unless it is dead or unknown."""
+        record = self.actors.get(actor)
+        return record if record and record.state != DEAD else None
+
+    def member_nodes(self) -> list[NodeRecord]:
+        """Return the nodes and gateways that have not been removed."""
+        return [node for node in self.nodes.values() if node.removed is None]
+
     def member_numbers(self) -> set[NodeNumber]:
         """Return the numbers of the nodes that have not left the cluster."""
-        return {node.number for node in self.nodes.values() if node.removed is None}
+        return {node.number for node in self.member_nodes()}
 
     def gone_nodes(self) -> list[GoneNodeRow]:
         """Return a row for each node that was removed recently, except gateways, in the order of removal."""
@@ -144,11 +157,7 @@ class ClusterState:
 
     def node_title(self, node: NodeRecord, now: float) -> str:
         """Return how errors name a node: with its name in `rustray status`, and with its id."""
-        members = [
-            other.identity()
-            for other in self.nodes.values()
-            if other.removed is None and not other.is_gateway
-        ]
+        members = [other.identity() for other in self.member_nodes() if not other.is_gateway]
         names = node_names(members, self.gone_nodes(), now)
         return name_with_id(names.get(node.name, node.hostname), node.name)
 
@@ -178,8 +187,9 @@ class ClusterState:
             setattr(state, name, saved[name])
         for name, (kind, key) in _RECORDS.items():
             setattr(state, name, {record[key]: kind(**record) for record in saved[name]})
-        living = [actor for actor in state.actors.values() if actor.name and actor.state != DEAD]
-        state.names = {(actor.namespace, actor.name): actor.id for actor in living}
+        state.names = {
+            (actor.namespace, actor.name): actor.id for actor in state.living_actors() if actor.name
+        }
         named = [group for group in state.groups.values() if group.name and group.state != REMOVED]
         state.group_names = {(group.namespace, group.name): group.id for group in named}
         state.versions = VersionIndex.from_dict(saved["versions"])

@@ -144,7 +144,7 @@ def report_store(
 ) -> Result:
     """A node has read new records in its durable store, or cannot read the store because of `problem`. -> {}."""
     durable = state.durable
-    write = state.durable.write
+    write = durable.write
     if node not in state.member_numbers():
         return {}
     durable.stores[node] = store
@@ -216,7 +216,7 @@ def _choose_writer(state: ClusterState, change: Change) -> NodeNumber:
     """
     durable = state.durable
     homes = {durable.homes.get((change["namespace"], name), "") for name in _names(change)} - {""}
-    nodes = [node.number for node in state.nodes.values() if node.removed is None and node.total]
+    nodes = [node.number for node in state.member_nodes() if not node.is_gateway]
     if not nodes:
         raise CommandRefused(
             "not_written", "The cluster has no node for durable values. Add one: rustray scale 1."

@@ -18,9 +18,9 @@ from rustray._base.errors import (
     RustRayError,
 )
 from rustray._base.model.ids import ClientNumber, NodeNumber, node_client, owner_node_of
-from rustray._base.wire.messages import Dispatcher, node_head, queries
+from rustray._base.wire.messages import node_head, queries
 from rustray._cluster.head import version_commands
-from rustray._cluster.head.commits import HeadPart, Responder, Shared, refusal
+from rustray._cluster.head.commits import HeadPart, QueryHandlers, Responder, Shared, refusal
 from rustray._cluster.head.durable_stores import DurableStores
 from rustray._cluster.head.state_records import CommitResult, Result, SnapshotResult
 from rustray._cluster.head.versions import ValueVersion, new_change
@@ -46,17 +46,19 @@ class VersionQueries(HeadPart):
         self._waiting: list[tuple[float, Callable[[], bool], Responder]] = []
         """Clients that wait for a version: deadline, function that answers if the version exists, and client."""
 
-    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
-        handlers.on(queries.CommitVersions, self._commit)
-        handlers.on(queries.OpenSnapshot, self._open_snapshot)
-        handlers.on(queries.CloseSnapshot, self._close_snapshot)
-        handlers.on(queries.FindVersion, self._find)
-        handlers.on(queries.ListNames, self._list_names)
-        handlers.on(queries.ListVersions, self._list_versions)
-        handlers.on(queries.FindSafety, self._find_safety)
-        handlers.on(queries.FindInSnapshot, self._find_in_snapshot)
-        handlers.on(queries.ListSnapshot, self._list_snapshot)
-        handlers.on(queries.AwaitVersions, self._await_versions)
+    def add_queries(self, handlers: QueryHandlers) -> None:
+        handlers.add(
+            self._commit,
+            self._open_snapshot,
+            self._close_snapshot,
+            self._find,
+            self._list_names,
+            self._list_versions,
+            self._find_safety,
+            self._find_in_snapshot,
+            self._list_snapshot,
+            self._await_versions,
+        )
 
     # -- changes ---------------------------------------------------------------------------------------
 
@@ -68,7 +70,7 @@ class VersionQueries(HeadPart):
                 needed = self._state.versions.nodes_of_objects()  # an unknown outcome may be a commit
                 objects = [(put["version"]["object"], put["version"]["nodes"]) for put in query.puts]
                 self.objects.release([(oid, nodes) for oid, nodes in objects if oid and oid not in needed])
-            _answer(answer, result, lambda: {name: result[name] for name in ("commit", "versions")})
+            _answer(answer, result, lambda: {"commit": result["commit"], "versions": result["versions"]})
 
         self._durable.commit(change, done)
 
@@ -161,17 +163,14 @@ class VersionQueries(HeadPart):
         _answer(answer, {}, find)
 
     def _find_in_snapshot(self, query: queries.FindInSnapshot, answer: Responder) -> None:
-        namespace = query.namespace
-        name = query.name
-        version = query.version
-        commit = query.commit
-
         index = self._state.versions
-        if version is None:
-            found = list(itertools.islice(index.list_from(namespace, name, commit), FOLLOWING_NAMES))
+        if query.version is None:
+            found = list(
+                itertools.islice(index.list_from(query.namespace, query.name, query.commit), FOLLOWING_NAMES)
+            )
         else:
-            selected = index.find(namespace, name, version, commit)
-            found = [(name, selected)] if selected is not None else []
+            selected = index.find(query.namespace, query.name, query.version, query.commit)
+            found = [(query.name, selected)] if selected is not None else []
         answer(self._rows(found, SENT_VALUES_BYTES))
 
     def _list_snapshot(self, query: queries.ListSnapshot, answer: Responder) -> None:
@@ -280,9 +279,8 @@ class NamedObjectPlacement(HeadPart):
         """For each node, the objects of other nodes that it keeps if their owner node is lost."""
         self._next_check = 0.0
 
-    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
-        handlers.on(queries.CopyToNodes, self._copy_to_nodes)
-        handlers.on(queries.AbandonVersions, self._abandon)
+    def add_queries(self, handlers: QueryHandlers) -> None:
+        handlers.add(self._copy_to_nodes, self._abandon)
 
     def _copy_to_nodes(self, query: queries.CopyToNodes, answer: Responder) -> None:
         self._copy(query.object, query.nodes, query.replicas, answer.__call__, query.keep, query.preferred)

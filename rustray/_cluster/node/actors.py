@@ -85,7 +85,6 @@ class HostedActors:
     # -- hosted actors ---------------------------------------------------------------------------------
 
     def on_start(self, message: node_head.StartActor) -> None:
-        lease = message.lease
         actor = message.actor
         job = message.job
         spec = message.spec
@@ -95,7 +94,7 @@ class HostedActors:
         if spec["detached"]:
             self._jobs.keep_for(actor, job)
         try:
-            worker = self._leases.open(lease, NO_CLIENT, actor, job, spec)
+            worker = self._leases.open(message.lease, NO_CLIENT, actor, job, spec)
         except OptionError as error:
             self._refuse_start(message, ExitKind.SETUP, str(error))
             return
@@ -177,7 +176,7 @@ class HostedActors:
                 self._unreferenced.remove(worker)
                 self._clients.send(worker.client, client_node.ExitWhenIdle())
             elif not worker.blocked:  # these tasks may need its CPUs
-                self._leases.on_slot_lent(client_node.SlotLent(lent=True), worker.client)
+                self._leases.on_slot_lent(client_node.SlotLent(lent=True), worker)
 
     def on_over(self, actor: bytes) -> None:
         """The actor has ended and does not restart."""

@@ -8,17 +8,13 @@ from __future__ import annotations
 
 import importlib
 import logging
-import os
 import socket
 import time
 from typing import TYPE_CHECKING
 
-from rustray._base.errors import RustRayError
-from rustray._base.model.ids import NO_NODE, NodeNumber, new_node_name
-from rustray._base.system import batch_jobs
+from rustray._base.model.ids import NodeNumber, new_node_name
 from rustray._base.wire.builds import refuse_changed_modules
 from rustray._base.wire.messages.directions import HeadToNode
-from rustray._base.wire.messages.specs import NodeSpec
 from rustray._cluster.deploy.daemon import Daemon, Ticks, can_start_threads, read_settings
 from rustray._cluster.deploy.processes import ServerSettings
 from rustray._cluster.node import zygote
@@ -71,20 +67,7 @@ class Server(Daemon[ServerSettings]):
         self.node.on_change = self._ticks.on_event
         self._grpc: GrpcServer | None = None
         self._serving: asyncio.Task[None] | None = None
-        spec: NodeSpec = {
-            "name": name,
-            "number": NO_NODE,
-            "resources": self._host.resources(),
-            "labels": settings.labels,
-            "address": "",
-            "hostname": socket.gethostname(),
-            "slurm_job": batch_jobs.slurm_job(),
-            "job_end": batch_jobs.end_time(),
-            "pid": os.getpid(),
-            "gateway": False,
-            "socket": settings.socket,
-        }
-        self.head.members.on_node_up(spec, self._to_node)
+        self.head.members.on_node_up(self._host.spec(name) | {"socket": settings.socket}, self._to_node)
 
     def _to_node(self, message: HeadToNode) -> None:
         self._ticks.on_event()
@@ -188,11 +171,8 @@ class Server(Daemon[ServerSettings]):
         """Stop the services, the workers and the zygote."""
         if self._serving is not None:
             self._serving.cancel()
-        try:
-            if self._grpc is not None:
-                await self._grpc.stop()
-        except (RustRayError, TimeoutError, OSError):
-            logging.exception("the gRPC service did not stop")  # continue, because the workers must end
+        if self._grpc is not None:
+            await self._grpc.stop()
         await self._host.end_workers()
         self._host.close()
 

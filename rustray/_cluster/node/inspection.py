@@ -73,13 +73,11 @@ class Inspector:
                 lambda done: answer(None if done.cancelled() else done.result())
             )
 
-    def on_inspectable(self, message: Inspectable, client: ClientNumber) -> None:
-        if client in self._pool.workers:
-            self._pool.workers[client].receiver = message.receiver
+    def on_inspectable(self, message: Inspectable, worker: WorkerProcess) -> None:
+        worker.receiver = message.receiver
 
-    def on_stacks(self, message: Stacks, client: ClientNumber) -> None:
-        worker = self._pool.workers.get(client)
-        if worker is not None and worker.stacks is not None and not worker.stacks.done():
+    def on_stacks(self, message: Stacks, worker: WorkerProcess) -> None:
+        if worker.stacks is not None and not worker.stacks.done():
             worker.stacks.set_result(message)
 
     async def _inspect(self, worker: WorkerProcess) -> Inspection:

@@ -347,8 +347,8 @@ class MemoryGuard:
             text += "It may fit alone: allow retries with max_retries=, or reserve its memory with memory="
         cause = "was killed because the memory is full"
         log.warning("worker %s %s. %s", worker.pid, cause, text)
-        cls = self._classes.by_key.get(victim.demand[0]) if victim.demand else None
-        self._head(KilledForMemory(cls.spec["name"] if cls else "", worker.size))
+        function = self._classes.name_of(victim.demand[0]) if victim.demand else ""
+        self._head(KilledForMemory(function, worker.size))
         if victim.demand is not None:
             # Other tasks of the same class will show how much it really needs.
             if not rivals:

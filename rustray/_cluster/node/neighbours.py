@@ -20,11 +20,12 @@ import itertools
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, cast
 
 from rustray._base import logs
+from rustray._base.entity import entity
 from rustray._base.errors import RustRayError
 from rustray._base.model.ids import NodeNumber
 from rustray._base.wire.messages import Dispatcher, Message
@@ -57,7 +58,7 @@ class Dialer(Protocol):
     async def __call__(self, address: str, hello: NodeToNode, *, bulk: bool = False) -> Channel: ...
 
 
-@dataclass(eq=False, slots=True)
+@entity
 class _Neighbour:
     number: NodeNumber
     address: str = ""
@@ -112,7 +113,8 @@ class Neighbours:
         self._on_epoch = on_epoch
         self.epoch = 0
         self.handlers = Dispatcher[[NodeNumber]]()
-        self._on_down: Callable[[NodeNumber], None] = lambda _node: None
+        self.on_down: Callable[[NodeNumber], None] = lambda _node: None
+        """Called for each node that leaves the cluster."""
         self._nodes: dict[NodeNumber, _Neighbour] = {}
         self._down: set[NodeNumber] = set()
         self.gateways: set[NodeNumber] = set()
@@ -121,10 +123,6 @@ class Neighbours:
         self._passing: set[asyncio.Task[None]] = set()
         self._probes = Probes(loop, accepts_connections)
         self._closed = False
-
-    def serve(self, on_down: Callable[[NodeNumber], None]) -> None:
-        """Call `on_down` for each node that leaves the cluster. `handlers` receives the messages of other nodes."""
-        self._on_down = on_down
 
     @property
     def is_alone(self) -> bool:
@@ -154,7 +152,7 @@ class Neighbours:
         node = self._nodes.pop(number, None)
         if node is not None:
             self._disconnect(node)
-        self._on_down(number)
+        self.on_down(number)
 
     def remove_others(self, numbers: Iterable[NodeNumber]) -> None:
         """Remove all other nodes. They left the cluster while this node had no head."""
@@ -175,10 +173,9 @@ class Neighbours:
 
     def _node(self, number: NodeNumber) -> _Neighbour:
         """Return the node. Its messages may arrive before the head reports the node."""
-        node = self._nodes.get(number)
-        if node is None:
-            node = self._nodes[number] = _Neighbour(number)
-        return node
+        if number not in self._nodes:
+            self._nodes[number] = _Neighbour(number)
+        return self._nodes[number]
 
     def follow(self, epoch: int) -> None:
         """Notify the connected nodes that this node follows the leader with this epoch."""

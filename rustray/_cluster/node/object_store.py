@@ -13,12 +13,14 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec.structs import astuple
+
 from rustray._base.errors import ObjectStoreFullError, error_packing
 from rustray._base.model.ids import NODE_SHIFT, ClientNumber, NodeNumber
 from rustray._base.system.files import is_in_memory
 from rustray._base.system.limits import memory
 from rustray._base.system.memory import keep_big_buffers, memory_folder
-from rustray._base.wire.messages import Dispatcher, client_node
+from rustray._base.wire.messages import Dispatcher, Message, client_node
 from rustray._base.wire.messages.directions import NodeToClient, StoreToStore
 from rustray._base.wire.messages.node_node import PullHello, StoreMessages
 from rustray._base.wire.messages.specs import ERROR_STATUS, Location
@@ -137,35 +139,27 @@ class StoreService:
 
     def serve(self, handlers: Dispatcher[[ClientNumber]]) -> None:
         """Add the handlers for the messages of clients."""
-        on = handlers.on
-        do = self.do
         ledger = self.ledger
-        on(
-            client_node.Allocate,
-            lambda message, client: do(ledger.reserve(client, message.request, message.size, message.count)),
-        )
-        on(client_node.Seal, self._on_seal)
-        on(
-            client_node.Abandon,
-            lambda message, client: do(ledger.abandon(client, message.segment, message.offset)),
-        )
-        on(client_node.Declare, lambda message, client: do(ledger.declare(client, message.object)))
-        on(client_node.Publish, self._on_publish)
-        on(client_node.Retract, lambda message, client: do(ledger.retract(client, message.objects)))
-        on(client_node.Want, lambda message, client: do(ledger.want(client, message.object)))
-        on(client_node.Unread, lambda message, client: do(ledger.unread(client, message.object)))
-        on(client_node.RetireBlock, lambda message, client: do(ledger.retire(client, message.object)))
-        on(client_node.Hold, lambda message, client: do(ledger.hold(client, message.objects)))
-        on(client_node.Release, lambda message, client: do(ledger.release(client, message.objects)))
-        on(
-            client_node.HoldFor,
-            lambda message, client: do(ledger.hold_for(client, message.client, message.objects)),
-        )
-        on(
-            client_node.PrefetchOn,
-            lambda message, client: do(ledger.prefetch(client, message.node, message.objects)),
-        )
-        on(client_node.MapSegment, self._on_map)
+        # The arguments of each method are the client and the fields of the message.
+        methods: dict[type[Message], Callable[..., list[Action]]] = {
+            client_node.Allocate: ledger.reserve,
+            client_node.Abandon: ledger.abandon,
+            client_node.Declare: ledger.declare,
+            client_node.Publish: ledger.publish,
+            client_node.Retract: ledger.retract,
+            client_node.Want: ledger.want,
+            client_node.Unread: ledger.unread,
+            client_node.RetireBlock: ledger.retire,
+            client_node.Hold: ledger.hold,
+            client_node.Release: ledger.release,
+            client_node.HoldFor: ledger.hold_for,
+            client_node.PrefetchOn: ledger.prefetch,
+        }
+        for kind in methods:
+            handlers.on(
+                kind, lambda message, client: self.do(methods[type(message)](client, *astuple(message)))
+            )
+        handlers.add(self._on_seal, self._on_map)
 
     def _on_seal(self, seal: client_node.Seal, client: ClientNumber) -> None:
         self.do(
@@ -173,9 +167,6 @@ class StoreService:
                 client, seal.object, *seal.location, seal.contains, seal.holder, origin=seal.origin
             )
         )
-
-    def _on_publish(self, value: client_node.Publish, client: ClientNumber) -> None:
-        self.do(self.ledger.publish(client, value.object, value.status, value.payload, value.contains))
 
     # -- other nodes -----------------------------------------------------------------------------------
 

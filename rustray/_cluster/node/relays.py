@@ -18,8 +18,9 @@ import os
 import socket
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from rustray._base.entity import entity
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, NodeNumber
 from rustray._base.wire.messages.directions import NodeToClient
 from rustray._base.wire.messages.node_node import EndRelay, OpenRelay, RelayCredit, RelayData, RelayStarted
@@ -30,7 +31,7 @@ WINDOW = 4 << 20
 READ_BYTES = 256 << 10
 
 
-@dataclass(eq=False, slots=True)
+@entity
 class _Relay:
     number: int
     node: NodeNumber
@@ -73,12 +74,7 @@ class Relays:
         self._receive_first = receive_first
         self._relays: dict[int, _Relay] = {}
         self._last = neighbours.number << 28
-        on = neighbours.handlers.on
-        on(OpenRelay, self._on_open)
-        on(RelayData, self._on_data)
-        on(RelayCredit, self._on_credit)
-        on(RelayStarted, self._on_started)
-        on(EndRelay, self._on_end)
+        neighbours.handlers.add(self._on_open, self._on_data, self._on_credit, self._on_started, self._on_end)
 
     # -- on the worker's node --------------------------------------------------------------------------
 

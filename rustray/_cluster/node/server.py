@@ -21,12 +21,11 @@ from typing import TYPE_CHECKING
 from rustray._base.errors import (
     AuthenticationError,
     ClusterStartError,
-    RustRayError,
     SessionError,
     VersionMismatchError,
 )
 from rustray._base.model.exits import ExitKind, WorkerExit
-from rustray._base.model.ids import ClientNumber, NodeNumber, new_node_name
+from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber, new_node_name
 from rustray._base.model.launches import LABEL
 from rustray._base.runtime_env.versions import installed
 from rustray._base.system import batch_jobs
@@ -146,9 +145,8 @@ class NodeProcess(Daemon[NodeSettings]):
             ) from None
         self._host.listen()
         self._ticks.start()
-        drain_s = DRAIN_S
-        if LABEL in self.settings.labels:
-            drain_s = math.inf  # its tasks may use all the time that the job has left
+        # The tasks of a launched node may use all the time that its job has left.
+        drain_s = math.inf if LABEL in settings.labels else DRAIN_S
         self.loop.add_signal_handler(signal.SIGUSR1, self._drain, drain_s)
         self.loop.add_signal_handler(signal.SIGUSR2, self._drain, math.inf)
         if batch_jobs.slurm_job():  # Slurm sends SIGTSTP two seconds before SIGSTOP
@@ -166,16 +164,9 @@ class NodeProcess(Daemon[NodeSettings]):
 
     def join_message(self, number: NodeNumber) -> Join:
         """Return the first message for a head, with the present state of the node."""
-        spec: NodeSpec = {
-            "name": self._name,
+        spec = self._host.spec(self._name) | {
             "number": number,
-            "resources": self._host.resources(),
-            "labels": self.settings.labels,
             "address": self._address,
-            "hostname": socket.gethostname(),
-            "slurm_job": batch_jobs.slurm_job(),
-            "job_end": batch_jobs.end_time(),
-            "pid": os.getpid(),
             "gateway": self._gateway,
             "view": file_system_view(),
             "versions": self._versions,
@@ -341,8 +332,7 @@ class NodeProcess(Daemon[NodeSettings]):
         return self._gateway and agent is not None and bool(agent.clients.drivers())
 
     def _stop_if_lonely(self) -> None:
-        agent = self._host.agent
-        if agent is None or not agent.clients.drivers():
+        if not self.has_own_driver():
             self.stop()
 
     def _drain(self, timeout: float) -> None:
@@ -383,11 +373,8 @@ class NodeProcess(Daemon[NodeSettings]):
             self._link.send(Leaving())
             await self._link.close()
         await self._host.end_workers()
-        try:
-            if self._grpc is not None:
-                await self._grpc.stop()
-        except (RustRayError, TimeoutError, OSError):
-            log.exception("the gRPC service did not stop")  # continue, because the workers must end
+        if self._grpc is not None:
+            await self._grpc.stop()
         if self._host.agent is not None:
             self._host.agent.neighbours.close()
         self._host.close()
@@ -432,6 +419,21 @@ class NodeHost:
         self._listener: socket.socket | None = None
         self._accept_timer: asyncio.TimerHandle | None = None
         self.agent: NodeAgent | None = None
+
+    def spec(self, name: str) -> NodeSpec:
+        """Describe a node that has no number and no address yet, for its head."""
+        return {
+            "name": name,
+            "number": NO_NODE,
+            "resources": self.resources(),
+            "labels": self._settings.labels,
+            "address": "",
+            "hostname": socket.gethostname(),
+            "slurm_job": batch_jobs.slurm_job(),
+            "job_end": batch_jobs.end_time(),
+            "pid": os.getpid(),
+            "gateway": False,
+        }
 
     def resources(self) -> dict[str, float]:
         """Return the resources of the node. A gateway has none."""

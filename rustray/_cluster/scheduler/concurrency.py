@@ -14,17 +14,18 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass
 from math import inf
 
+from rustray._base.entity import entity
 from rustray._base.model.ids import ClientNumber
-from rustray._cluster.scheduler.events import DemandChanged, FunctionLimit, GpusChosen
+from rustray._base.wire.messages.node_head import GpusChosen
+from rustray._cluster.scheduler.events import DemandChanged, FunctionLimit
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.ledger_entries import Job, Lease, SchedulingClass
 from rustray._cluster.scheduler.victims import TURN_S
 
 
-@dataclass(eq=False, slots=True)
+@entity
 class _Wish:
     """The number of leases that a client has asked for. `served_at` is the latest time at which it had a lease."""
 

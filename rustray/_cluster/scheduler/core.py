@@ -10,14 +10,27 @@ client changes nothing.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any
 
-from rustray._base.wire.messages.node_head import LeaseEvent
+from rustray._base.wire.messages import Dispatcher
+from rustray._base.wire.messages.client_node import Revoke
+from rustray._base.wire.messages.node_head import (
+    ClientGone,
+    GpusChosen,
+    Grant,
+    LeaseBlocked,
+    LeaseEvent,
+    LeaseResumed,
+    LeaseReturned,
+    LeaseSuspended,
+    LeaseUnblocked,
+)
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.concurrency import FunctionLimits
 from rustray._cluster.scheduler.dispatch import grant_free
-from rustray._cluster.scheduler.events import Action, Grant, Infeasible, Revoke
+from rustray._cluster.scheduler.events import Action, Infeasible
 from rustray._cluster.scheduler.job_times import JobTimes
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.ledger_entries import REVOKED, SUSPENDED, Demand, Lease, Node, visible
@@ -60,6 +73,35 @@ class Scheduler:
         self._job_times = JobTimes(self.ledger)
         self._reclaimer = Reclaimer(self.ledger, self._preemption, self._memory)
         self.status = SchedulerStatus(self.ledger, self._groups)
+        dispatcher = Dispatcher[[]]()
+        dispatcher.add(
+            self._on_node_added,
+            self._on_node_removed,
+            self._on_node_draining,
+            self._on_time_left,
+            self._on_node_memory,
+            self._on_launches,
+            self._on_job_ended,
+            self._on_class_added,
+            self._on_class_unused,
+            self._on_estimate_changed,
+            self._on_demand_changed,
+            self._on_client_gone,
+            self._on_lease_adopted,
+            self._on_lease_returned,
+            self._on_gpus_chosen,
+            self._on_lease_resumed,
+            self._on_orders_lost,
+            self._on_group_removed,
+            self._on_recovered,
+            self.ledger.set_job_options,
+            self._groups.add,
+        )
+        dispatcher.on(LeaseBlocked, partial(self._change_lease, self.ledger.block))
+        dispatcher.on(LeaseUnblocked, partial(self._change_lease, self.ledger.unblock))
+        dispatcher.on(LeaseSuspended, partial(self._change_lease, self.ledger.suspend))
+        dispatcher.on(events.Tick, lambda _event: None)
+        self._handlers: dict[type, Callable[..., Any]] = dispatcher.handlers
 
     def step(self, event: events.Event, now: float) -> list[Action]:
         """Process one event. Return the actions to carry out, in order.
@@ -69,7 +111,7 @@ class Scheduler:
         self.ledger.now = now
         actions = self.ledger.actions = []
         kind = type(event)
-        changed_demand = _HANDLERS[kind](self, event)
+        changed_demand = self._handlers[kind](event)
         if not self._recovering:
             if kind in _PERIODIC:
                 self._job_times.update_all()
@@ -220,7 +262,7 @@ class Scheduler:
         self._report_infeasible(demand)
         return demand
 
-    def _on_client_gone(self, event: events.ClientGone) -> None:
+    def _on_client_gone(self, event: ClientGone) -> None:
         self._limits.on_client_gone(event.client)
         for demand in list(self.ledger.demands_of.get(event.client, ())):
             self.ledger.remove_demand(demand)
@@ -257,18 +299,22 @@ class Scheduler:
             if event.suspended:
                 ledger.suspend(lease)
 
-    def _on_lease_returned(self, event: events.LeaseReturned) -> None:
+    def _change_lease(self, change: Callable[[Lease], None], event: LeaseEvent) -> None:
+        if (lease := self.ledger.leases.get(event.lease)) is not None:
+            change(lease)
+
+    def _on_lease_returned(self, event: LeaseReturned) -> None:
         lease = self.ledger.leases.get(event.lease)
         if lease is not None:
             self.ledger.remove_lease(lease)
             if lease.node.host is not None:
                 self._report_infeasible(lease.demand)  # its placement group may have been removed
 
-    def _on_gpus_chosen(self, event: events.GpusChosen) -> None:
+    def _on_gpus_chosen(self, event: GpusChosen) -> None:
         if (lease := self.ledger.leases.get(event.lease)) is not None:
             self._limits.on_gpus_chosen(lease.demand.cls, event)
 
-    def _on_lease_resumed(self, event: events.LeaseResumed) -> None:
+    def _on_lease_resumed(self, event: LeaseResumed) -> None:
         lease = self.ledger.leases.get(event.lease)
         if lease is not None:
             if lease.state is SUSPENDED:  # the scheduler did not request this
@@ -286,43 +332,3 @@ class Scheduler:
 
     def _on_recovered(self, _event: events.Recovered) -> None:
         self._recovering = False
-
-
-def _on_lease(
-    change: Callable[[Ledger, Lease], None],
-) -> Callable[[Scheduler, LeaseEvent], None]:
-    def handle(scheduler: Scheduler, event: LeaseEvent) -> None:
-        lease = scheduler.ledger.leases.get(event.lease)
-        if lease is not None:
-            change(scheduler.ledger, lease)
-
-    return handle
-
-
-_HANDLERS: dict[type, Callable[[Scheduler, Any], Demand | None]] = {
-    events.NodeAdded: Scheduler._on_node_added,
-    events.NodeRemoved: Scheduler._on_node_removed,
-    events.NodeDraining: Scheduler._on_node_draining,
-    events.TimeLeftChanged: Scheduler._on_time_left,
-    events.NodeMemory: Scheduler._on_node_memory,
-    events.LaunchesReported: Scheduler._on_launches,
-    events.JobAdded: lambda scheduler, event: scheduler.ledger.set_job_options(event),
-    events.JobEnded: Scheduler._on_job_ended,
-    events.ClassAdded: Scheduler._on_class_added,
-    events.ClassUnused: Scheduler._on_class_unused,
-    events.EstimateChanged: Scheduler._on_estimate_changed,
-    events.DemandChanged: Scheduler._on_demand_changed,
-    events.ClientGone: Scheduler._on_client_gone,
-    events.LeaseAdopted: Scheduler._on_lease_adopted,
-    events.LeaseReturned: Scheduler._on_lease_returned,
-    events.LeaseBlocked: _on_lease(Ledger.block),
-    events.LeaseUnblocked: _on_lease(Ledger.unblock),
-    events.LeaseSuspended: _on_lease(Ledger.suspend),
-    events.GpusChosen: Scheduler._on_gpus_chosen,
-    events.LeaseResumed: Scheduler._on_lease_resumed,
-    events.OrdersLost: Scheduler._on_orders_lost,
-    events.PlacementGroupAdded: lambda scheduler, event: scheduler._groups.add(event),
-    events.PlacementGroupRemoved: Scheduler._on_group_removed,
-    events.Recovered: Scheduler._on_recovered,
-    events.Tick: lambda _scheduler, _event: None,
-}

@@ -19,6 +19,7 @@ from rustray._cluster.scheduler.ledger_entries import (
     Node,
     Reservation,
     Shape,
+    add_to,
 )
 from rustray._cluster.scheduler.placement import fits_now
 from rustray._cluster.scheduler.ranked import Rank
@@ -64,8 +65,7 @@ def _fulfil_reservations(ledger: Ledger) -> None:
                     ledger.cancel(reservation)
                     continue
                 ledger.fulfil(reservation, node)
-            for name, units in takes.items():
-                left[name] -= units
+            add_to(left, takes, -1)
         ledger.fulfillable.pop(node, None)
 
 

@@ -14,20 +14,17 @@ from rustray._base.model.resources import Match, Resources
 from rustray._base.model.strategies import ConstraintSpec
 from rustray._base.model.structs import Struct
 from rustray._base.wire.codec import from_plain
-from rustray._base.wire.messages.client_node import MemoryLimited as MemoryLimited
-from rustray._base.wire.messages.client_node import Revoke as Revoke
-from rustray._base.wire.messages.node_head import ClientGone as ClientGone
-from rustray._base.wire.messages.node_head import Evict as Evict
-from rustray._base.wire.messages.node_head import GpusChosen as GpusChosen
-from rustray._base.wire.messages.node_head import Grant as Grant
-from rustray._base.wire.messages.node_head import LeaseBlocked as LeaseBlocked
-from rustray._base.wire.messages.node_head import LeaseResumed as LeaseResumed
-from rustray._base.wire.messages.node_head import LeaseReturned as LeaseReturned
-from rustray._base.wire.messages.node_head import LeaseSuspended as LeaseSuspended
-from rustray._base.wire.messages.node_head import LeaseUnblocked as LeaseUnblocked
-from rustray._base.wire.messages.node_head import Resume as Resume
-from rustray._base.wire.messages.node_head import Suspend as Suspend
-from rustray._base.wire.messages.node_head import WorkerSize as WorkerSize
+from rustray._base.wire.messages import Message
+from rustray._base.wire.messages.client_node import MemoryLimited, Revoke
+from rustray._base.wire.messages.node_head import (
+    ClientGone,
+    Evict,
+    Grant,
+    LeaseEvent,
+    Resume,
+    Suspend,
+    WorkerSize,
+)
 
 ANY_BUNDLE = -1
 
@@ -85,7 +82,11 @@ class Constraint(Struct, frozen=True):
 ANYWHERE = Constraint()
 
 
-class LeaseAdopted(Struct, frozen=True):
+class HeadEvent(Message):
+    """An event that the head creates. The other events are messages of nodes."""
+
+
+class LeaseAdopted(HeadEvent):
     """A node still has a lease that an earlier leader granted.
 
     The event is ignored if the class or the node is unknown, or if the lease is known already.
@@ -106,7 +107,7 @@ class LeaseAdopted(Struct, frozen=True):
     suspended: bool = False
 
 
-class NodeAdded(Struct, frozen=True):
+class NodeAdded(HeadEvent):
     """A node joined. If the name is known already, the node was restarted and its leases are lost.
 
     Attributes
@@ -129,26 +130,26 @@ class NodeAdded(Struct, frozen=True):
     time_left: float = float("inf")
 
 
-class TimeLeftChanged(Struct, frozen=True):
+class TimeLeftChanged(HeadEvent):
     """The batch job of a node has another time limit: see `NodeAdded`."""
 
     node: str
     time_left: float
 
 
-class NodeDraining(Struct, frozen=True):
+class NodeDraining(HeadEvent):
     """A node will leave. It receives no new leases, and its leases are revoked. Actors stay until they are moved."""
 
     node: str
 
 
-class LaunchesReported(Struct, frozen=True):
+class LaunchesReported(HeadEvent):
     """The launchers of the cluster. They decide which work stays out of GPU jobs: see `launches.required_labels`."""
 
     launches: list[Launch]
 
 
-class NodeMemory(Struct, frozen=True):
+class NodeMemory(HeadEvent):
     """The bytes that all tasks of a node may use together, and their present sizes."""
 
     node: str
@@ -156,7 +157,7 @@ class NodeMemory(Struct, frozen=True):
     sizes: Mapping[LeaseNumber, WorkerSize] = {}
 
 
-class JobAdded(Struct, frozen=True):
+class JobAdded(HeadEvent):
     """A job started, or its options changed. Without this event, a job has the default options.
 
     Attributes
@@ -179,7 +180,7 @@ class JobAdded(Struct, frozen=True):
     priority: int = 0
 
 
-class NodeRemoved(Struct, frozen=True):
+class NodeRemoved(HeadEvent):
     """A node left or died. Its leases are lost."""
 
     node: str
@@ -193,7 +194,7 @@ class FunctionLimit(NamedTuple):
     is_of_gpus: bool = False  # see `concurrency`
 
 
-class ClassAdded(Struct, frozen=True):
+class ClassAdded(HeadEvent):
     """A job has a new scheduling class. The event is ignored if the class is known already.
 
     Attributes
@@ -232,7 +233,7 @@ class ClassAdded(Struct, frozen=True):
     limit: FunctionLimit | None = None
 
 
-class EstimateChanged(Struct, frozen=True):
+class EstimateChanged(HeadEvent):
     """The expected run time (or None) and memory (or 0) of a class changed.
 
     These come from all classes of its function. `typical_s` is the mean of only its own finished tasks. It is 0 if
@@ -245,13 +246,13 @@ class EstimateChanged(Struct, frozen=True):
     typical_s: float = 0.0
 
 
-class ClassUnused(Struct, frozen=True):
+class ClassUnused(HeadEvent):
     """A job no longer uses a class. The event is ignored if the class still has a demand or a lease."""
 
     key: bytes
 
 
-class DemandChanged(Struct, frozen=True):
+class DemandChanged(HeadEvent):
     """The number of leases of a class that a client could use now, including the leases that it has.
 
     Leases above this number are idle. The client keeps them until another demand needs them.
@@ -265,19 +266,19 @@ class DemandChanged(Struct, frozen=True):
     near: Mapping[str, int] | None = None
 
 
-class OrdersLost(Struct, frozen=True):
+class OrdersLost(HeadEvent):
     """The connection to the node or client of a lease was interrupted. Unanswered requests are sent again."""
 
     lease: LeaseNumber
 
 
-class JobEnded(Struct, frozen=True):
+class JobEnded(HeadEvent):
     """A job ended. Its classes, demands, leases and placement groups end too."""
 
     job: JobNumber
 
 
-class PlacementGroupAdded(Struct, frozen=True):
+class PlacementGroupAdded(HeadEvent):
     """A job wants to reserve bundles of resources together. Classes whose constraint names the group run in them.
 
     Attributes
@@ -299,47 +300,21 @@ class PlacementGroupAdded(Struct, frozen=True):
     nodes: tuple[str, ...] = ()
 
 
-class PlacementGroupRemoved(Struct, frozen=True):
+class PlacementGroupRemoved(HeadEvent):
     """A placement group was removed. Its running tasks are killed, and its waiting tasks fail."""
 
     group: bytes
 
 
-class Recovered(Struct, frozen=True):
+class Recovered(HeadEvent):
     """A new leader knows the leases of the nodes. A scheduler created with `recovering` starts to grant leases."""
 
 
-class Tick(Struct, frozen=True):
+class Tick(HeadEvent):
     """Time passed. Send this every 50 to 100 ms, and at `Scheduler.next_wake` if that is sooner."""
 
 
-Event = (
-    NodeAdded
-    | NodeRemoved
-    | NodeDraining
-    | TimeLeftChanged
-    | GpusChosen
-    | NodeMemory
-    | LaunchesReported
-    | JobAdded
-    | ClassAdded
-    | ClassUnused
-    | EstimateChanged
-    | DemandChanged
-    | LeaseAdopted
-    | LeaseReturned
-    | LeaseBlocked
-    | LeaseUnblocked
-    | LeaseSuspended
-    | LeaseResumed
-    | OrdersLost
-    | ClientGone
-    | JobEnded
-    | PlacementGroupAdded
-    | PlacementGroupRemoved
-    | Recovered
-    | Tick
-)
+Event = HeadEvent | LeaseEvent | ClientGone
 
 
 # -- actions -----------------------------------------------------------------------------------------------

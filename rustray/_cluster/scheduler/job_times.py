@@ -19,18 +19,19 @@ lets the task begin:
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import inf
 
 from msgspec.structs import replace
 
+from rustray._base.entity import entity
 from rustray._base.model.launches import FRESH_JOB_S, LABEL, SILENT_S, Launch, choose_launcher, needed_s
 from rustray._cluster.scheduler.growth import slots_of
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.ledger_entries import Node, SchedulingClass
 
 
-@dataclass(eq=False, slots=True)
+@entity
 class _LaunchedJob:
     """A job with a time limit. It is fresh until shortly after its first lease. Before that, `fresh_until` is inf."""
 

@@ -19,17 +19,10 @@ from itertools import count
 from rustray._base.model.ids import ClientNumber, LeaseNumber
 from rustray._base.model.launches import Launch
 from rustray._base.model.resources import CPU, GPU, UNIT, Resources
+from rustray._base.wire.messages.client_node import Revoke
+from rustray._base.wire.messages.node_head import Grant, Resume, Suspend
 from rustray._cluster.scheduler import fairness
-from rustray._cluster.scheduler.events import (
-    Action,
-    ClassAdded,
-    Constraint,
-    Grant,
-    JobAdded,
-    Resume,
-    Revoke,
-    Suspend,
-)
+from rustray._cluster.scheduler.events import Action, ClassAdded, Constraint, JobAdded
 from rustray._cluster.scheduler.fairness import JobShares, Levels
 from rustray._cluster.scheduler.ledger_entries import (
     HELD,
@@ -44,6 +37,7 @@ from rustray._cluster.scheduler.ledger_entries import (
     Reservation,
     SchedulingClass,
     Shape,
+    add_to,
     memory_need,
 )
 from rustray._cluster.scheduler.placement import Nodes
@@ -373,9 +367,7 @@ class Ledger:
         else:
             lease.reservation = reservation
             self.queues.starved.discard(lease)
-        available = node.available
-        for name, units in takes.items():
-            available[name] -= units
+        add_to(node.available, takes, -1)
         reservation.cpus = shape.cpus if takes else 0
         job.reserved_cpus += reservation.cpus
         self.shares.charge(job, node, takes, 1)
@@ -420,9 +412,7 @@ class Ledger:
                 del self.reserved[shape]
             if shape.permanent:
                 self.nodes.add_permanent(node, shape.lent, -1)
-        available = node.available
-        for name, units in reservation.takes.items():
-            available[name] += units
+        add_to(node.available, reservation.takes)
         job.reserved_cpus -= reservation.cpus
         if job.max_cpus is not None:
             self._below_limit(job)
@@ -517,7 +507,7 @@ class Ledger:
         number = lease.number
         if lease.state is REVOKED:
             del demand.revoked[number], node.revoked[number]
-            node.add_returning(lease.takes, -1)
+            add_to(node.returning, lease.takes, -1)
         else:
             del demand.leases[number], node.leases[number]
             self.shares.charge(demand.cls.job, node, lease.takes, -1)
@@ -542,7 +532,7 @@ class Ledger:
         self._remove_running(lease)
         lease.state = REVOKED
         demand.revoked[number] = node.revoked[number] = lease
-        node.add_returning(lease.takes, 1)
+        add_to(node.returning, lease.takes, 1)
         if demand.idle:  # the demand needs and runs as much as before, so `refresh` is not necessary
             lease.counted = False
             demand.awake -= 1
@@ -583,7 +573,7 @@ class Ledger:
         self._note_release(node)
         lease.demand.awake -= lease.counted
         if lease.state is REVOKED:
-            node.add_returning(shape.lent, -1)
+            add_to(node.returning, shape.lent, -1)
         else:
             self.shares.charge(job, node, shape.lent, -1)
         self._stopped_using(job, shape.cpus)
@@ -611,7 +601,7 @@ class Ledger:
         if lease.can_be_revoked:
             self.revocable.add(lease)
         if lease.state is REVOKED:
-            node.add_returning(shape.lent, 1)
+            add_to(node.returning, shape.lent, 1)
         else:
             self.shares.charge(job, node, shape.lent, 1)
         self._check_free(node)

@@ -10,9 +10,11 @@ from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
 
+from rustray._base.entity import entity
 from rustray._base.model.ids import ClientNumber, LeaseNumber
 from rustray._base.model.resources import CPU, MEMORY, UNIT, Match, Resources
-from rustray._cluster.scheduler.events import Constraint, FunctionLimit, Suspend
+from rustray._base.wire.messages.node_head import Suspend
+from rustray._cluster.scheduler.events import Constraint, FunctionLimit
 from rustray._cluster.scheduler.ranked import ChangeLog, Rank, RankedQueue
 
 
@@ -72,6 +74,11 @@ def capacity(total: Resources) -> Resources:
     return total + {SPARE: -(-cpus // UNIT) * SPARE_PER_CPU * UNIT}
 
 
+def add_to(sums: dict[str, int], amounts: Mapping[str, int], sign: int = 1) -> None:
+    for name, units in amounts.items():
+        sums[name] = sums.get(name, 0) + sign * units
+
+
 def visible(amounts: Mapping[str, int]) -> dict[str, float]:
     """Return amounts as users know them: numbers such as 0.5, without spare slots."""
     return {name: units / UNIT for name, units in amounts.items() if name != SPARE}
@@ -121,7 +128,7 @@ class LeaseHolder:
         return [*self.leases.values(), *self.revoked.values(), *self.suspended.values()]
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@entity
 class Node(LeaseHolder):
     """A node, or a bundle of a placement group. A bundle is like a node for the leases in it.
 
@@ -212,11 +219,6 @@ class Node(LeaseHolder):
             free[name] += units
             available[name] += units
 
-    def add_returning(self, amounts: Resources, sign: int) -> None:
-        returning = self.returning
-        for name, units in amounts.items():
-            returning[name] = returning.get(name, 0) + sign * units
-
     def expected(self) -> dict[str, int]:
         """Return the resources that are available once all revoked leases are returned."""
         returning = self.returning
@@ -243,7 +245,7 @@ class Node(LeaseHolder):
         return Resources(missing) if missing else NOTHING
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@entity
 class Shape:
     """All scheduling classes with the same request, constraint and memory. So their leases fit on the same nodes."""
 
@@ -285,7 +287,7 @@ class Shape:
     """Index of the last node that `victims` checked."""
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@entity
 class Job:
     """A job, its use of the cluster, and its waiting demands.
 
@@ -366,7 +368,7 @@ class Job:
         )
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@entity
 class SchedulingClass:
     """Tasks with the same function, resources and environment."""
 
@@ -408,7 +410,7 @@ class SchedulingClass:
     """By client."""
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@entity
 class Demand(LeaseHolder):
     """The leases of one class that one client wants and has."""
 
@@ -458,7 +460,7 @@ class LeaseState(Enum):
 HELD, REVOKED, SUSPENDED = LeaseState
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@entity
 class Lease:
     number: LeaseNumber
     demand: Demand
@@ -522,7 +524,7 @@ class Lease:
             host.large.pop(self, None)
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@entity
 class Reservation:
     """Resources of a node that are reserved until revoked leases are returned.
 

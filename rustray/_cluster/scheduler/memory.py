@@ -16,7 +16,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from rustray._base.model.ids import LeaseNumber
-from rustray._cluster.scheduler.events import MemoryLimited, WorkerSize
+from rustray._base.wire.messages.client_node import MemoryLimited
+from rustray._base.wire.messages.node_head import WorkerSize
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.ledger_entries import (
     NOTHING,

@@ -22,6 +22,7 @@ from rustray._cluster.scheduler.ledger_entries import (
     Domain,
     Node,
     Shape,
+    add_to,
     capacity,
     dominant_share,
     visible,
@@ -91,10 +92,7 @@ class Nodes:
         self._update_shapes(node, -1)
         node.draining = True
         self.total -= node.total
-        for shape in self.shapes.values():
-            _set_cost(shape, self.total)
-            if shape.constraint.adapts:
-                self.count_hosts(shape)
+        self._update_shapes(node, 0)
 
     def with_bundles(self, host: Node) -> list[Node]:
         """Return a node of the cluster, and the bundles that are placed on it."""
@@ -139,8 +137,7 @@ class Nodes:
 
     def add_permanent(self, node: Node, lent: Resources, sign: int) -> None:
         """Count the lent resources of a permanent lease that was added (sign 1) or removed (sign -1)."""
-        for name, units in lent.items():
-            node.permanent[name] = node.permanent.get(name, 0) + sign * units
+        add_to(node.permanent, lent, sign)
         if node.host is None:
             self.permanent_cpus += sign * lent.get(CPU, 0)
 
@@ -438,8 +435,7 @@ def _fill(order: Sequence[int], node: N, available: Mapping[str, int], bundles: 
         request = bundles.requests[index]
         if request.fits(left) and bundles.allowed(index, node):
             filled.append(index)
-            for name, units in request.items():
-                left[name] -= units
+            add_to(left, request, -1)
     return filled
 
 
@@ -458,8 +454,7 @@ def _one_by_one(
         ranks = [rank(request, left[node], counts[node]) for node in fitting]
         plans[index] = node = fitting[ranks.index(min(ranks))]
         counts[node] += 1
-        for name, units in request.items():
-            left[node][name] -= units
+        add_to(left[node], request, -1)
     return plans
 
 

@@ -16,15 +16,18 @@ the group, the bundle is like a separate node.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import islice
 from math import inf
 
+from rustray._base.entity import entity
 from rustray._base.model.ids import NO_CLIENT, JobNumber
 from rustray._base.model.launches import SlotDemand, required_labels
 from rustray._base.model.resources import UNIT, Match, Resources, match_text, meets
-from rustray._cluster.scheduler.events import ClassAdded, Constraint, Evict, GroupPlaced, PlacementGroupAdded
+from rustray._base.wire.messages.node_head import Evict
+from rustray._cluster.scheduler.events import ClassAdded, Constraint, GroupPlaced, PlacementGroupAdded
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.ledger_entries import (
     NOTHING,
@@ -33,6 +36,7 @@ from rustray._cluster.scheduler.ledger_entries import (
     Lease,
     Node,
     Shape,
+    add_to,
     capacity,
     visible,
 )
@@ -55,7 +59,7 @@ Room = dict[Node, dict[str, int]]
 """Units of each resource on each node."""
 
 
-@dataclass(eq=False, slots=True)
+@entity
 class ResourceBundle:
     """Resources that are reserved on one node.
 
@@ -87,7 +91,7 @@ class ResourceBundle:
         return self.demand is not None and bool(self.demand.leases)
 
 
-@dataclass(eq=False, slots=True)
+@entity
 class ScheduledGroup:
     id: bytes
     job: JobNumber
@@ -369,10 +373,10 @@ class ScheduledGroups:
         self.wait_until.setdefault(group, now + MAX_WAIT_S)
         wanted: dict[Node, dict[str, int]] = {}
         for bundle, host in better.items():
-            _add(wanted.setdefault(host, {}), bundle.request)
+            add_to(wanted.setdefault(host, {}), bundle.request)
         for bundle in self._removed:
             if bundle.host in wanted:
-                _add(wanted[bundle.host], NOTHING - bundle.request)
+                add_to(wanted[bundle.host], bundle.request, -1)
         for lease in list(self._idle_leases()):
             missing = lease.node.missing(Resources(wanted.get(lease.node)))
             if any(name in lease.takes for name in missing):
@@ -387,7 +391,7 @@ class ScheduledGroups:
             if bundle.host is None or bundle.host.draining:
                 return False
             if not bundle.is_reserved:
-                _add(wanted.setdefault(bundle.host, {}), bundle.request)
+                add_to(wanted.setdefault(bundle.host, {}), bundle.request)
         return all(Resources(sums).fits(_capacity_without_tasks(host)) for host, sums in wanted.items())
 
     def _stop_collecting(self) -> None:
@@ -399,10 +403,10 @@ class ScheduledGroups:
     def _plan(
         self, group: ScheduledGroup, free_capacity: Room | dict[Node, Resources]
     ) -> dict[ResourceBundle, Node] | None:
-        taken: dict[Node, int] = {}
+        taken = Counter[Node]()
         for bundle in group.bundles:
             if bundle.node.placed and bundle.host is not None:
-                taken[bundle.host] = taken.get(bundle.host, 0) + 1
+                taken[bundle.host] += 1
             elif bundle.expected:
                 return None  # its node may still join
         launches = self._ledger.nodes.launches
@@ -423,7 +427,7 @@ class ScheduledGroups:
         free_capacity = {node: dict(node.available) for node in nodes}
         for bundle in collecting.missing if collecting is not None else ():
             if bundle.host in free_capacity and bundle.is_reserved:
-                _add(free_capacity[bundle.host], bundle.request)
+                add_to(free_capacity[bundle.host], bundle.request)
         return free_capacity
 
     def _capacity_soon(self, nodes: Iterable[Node]) -> Room:
@@ -431,10 +435,10 @@ class ScheduledGroups:
         free_capacity = {node: node.expected() for node in nodes}
         for lease in self._idle_leases():
             if lease.node in free_capacity:
-                _add(free_capacity[lease.node], lease.takes)
+                add_to(free_capacity[lease.node], lease.takes)
         for bundle in self._removed:
             if bundle.host in free_capacity:
-                _add(free_capacity[bundle.host], bundle.request)
+                add_to(free_capacity[bundle.host], bundle.request)
         return free_capacity
 
     def _idle_leases(self) -> Iterator[Lease]:
@@ -508,14 +512,8 @@ def _capacity_without_tasks(node: Node) -> dict[str, int]:
     free_capacity = dict(node.total)
     for lease in node.leases.values():
         if lease.demand.cls.pinned:
-            for name, units in lease.takes.items():
-                free_capacity[name] -= units
+            add_to(free_capacity, lease.takes, -1)
     return free_capacity
-
-
-def _add(sums: dict[str, int], amounts: Mapping[str, int]) -> None:
-    for name, units in amounts.items():
-        sums[name] = sums.get(name, 0) + units
 
 
 def bundle_name(group: bytes, index: int) -> str:

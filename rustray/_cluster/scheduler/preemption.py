@@ -20,7 +20,7 @@ from rustray._base.model.resources import CPU, UNIT, Resources
 from rustray._cluster.scheduler import fairness
 from rustray._cluster.scheduler.extra_slots import grant_extra
 from rustray._cluster.scheduler.ledger import Ledger
-from rustray._cluster.scheduler.ledger_entries import LENT, NOTHING, Lease, Node, Reservation
+from rustray._cluster.scheduler.ledger_entries import LENT, NOTHING, Lease, Node, Reservation, add_to
 from rustray._cluster.scheduler.ranked import RankedQueue
 
 GRACE_S = 0.01
@@ -78,8 +78,7 @@ class Preemption:
             if lease.blocked:
                 continue
             if lease.stop_order is not None:
-                for name, units in lease.demand.cls.shape.lent.items():
-                    left[name] += units
+                add_to(left, lease.demand.cls.shape.lent)
             elif can_suspend(lease):
                 leases.append(lease)
         leases.sort(key=lambda lease: (-lease.demand.cls.tier, lease.running_since, lease.number))
@@ -107,10 +106,8 @@ class Preemption:
                     leases.remove(lease)
                     if _has_capacity(reservation):
                         self._ledger.order_stop(lease)
-                        for name, units in lease.demand.cls.shape.lent.items():
-                            left[name] += units
-            for name, units in reservation.takes.items():
-                left[name] = left.get(name, 0) - units
+                        add_to(left, lease.demand.cls.shape.lent)
+            add_to(left, reservation.takes, -1)
         return next_check
 
     def _choose(

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from rustray._base.model.ids import ClientNumber, NodeNumber, is_node
 from rustray._base.wire.messages import Dispatcher, node_node
-from rustray._base.wire.messages.client_node import Hold, HoldFor, PrefetchOn, Release, Unread, Want
+from rustray._base.wire.messages.client_node import PrefetchOn, Unread, Want
 from rustray._base.wire.messages.directions import StoreToStore
 from rustray._storage.store.ledger_entries import (
     INLINE,
@@ -40,29 +40,31 @@ class Federation:
         pulls = lifecycle.pulls
         self._handle = Dispatcher[[NodeNumber]]()
         on = self._handle.on
-        on(Hold, lambda message, node: holders.on_hold(node, message.objects))
-        on(Release, holders.on_release)
-        on(HoldFor, holders.on_hold_for)
-        on(node_node.TakeOver, holders.on_take_over)
-        on(node_node.TakenOver, holders.on_taken)
         on(node_node.Borrow, lambda message, _node: holders.hold_for(message.client, message.objects))
         on(Want, lambda message, node: copies.on_want(node, message.object))
-        on(node_node.WantAgain, copies.on_want_again)
-        on(node_node.Unwant, copies.on_unwant)
-        on(node_node.SmallValue, pulls.on_value)
-        on(node_node.CopiesAt, pulls.on_at)
-        on(node_node.WantCopy, copies.on_pull)
-        on(node_node.OfferCopy, pulls.on_source)
-        on(node_node.CopyGone, pulls.on_gone)
-        on(Unread, self._on_unread)
         on(PrefetchOn, lambda message, _node: lifecycle.prefetch.add_hints(message.objects))
-        on(node_node.CreatedCopy, copies.on_copy)
-        on(node_node.HaveCopy, copies.on_have)
         on(node_node.CopyEvicted, lambda message, node: copies.on_evicted(node, message.object))
-        on(node_node.DropCopies, copies.on_drop)
-        on(node_node.KeepCopy, copies.on_keep)
-        on(node_node.CopyKept, self._on_kept)
-        on(node_node.Evacuate, self._on_evacuate)
+        self._handle.add(
+            holders.on_hold,
+            holders.on_release,
+            holders.on_hold_for,
+            holders.on_take_over,
+            holders.on_taken,
+            copies.on_want_again,
+            copies.on_unwant,
+            pulls.on_value,
+            pulls.on_at,
+            copies.on_pull,
+            pulls.on_source,
+            pulls.on_gone,
+            self._on_unread,
+            copies.on_copy,
+            copies.on_have,
+            copies.on_drop,
+            copies.on_keep,
+            self._on_kept,
+            self._on_evacuate,
+        )
 
     def join(self, node: NodeNumber, others: Iterable[int]) -> None:
         """Join a cluster as number `node`, before the first client connects. `others` are the running nodes."""

@@ -383,7 +383,6 @@ class ObjectLedger:
                 "size": size,
                 "place": "disk" if block.segment.is_on_disk else "memory",
                 "owner": entry.owner,
-                "owner_node": node_of(entry.owner),
                 "references": len(entry.holds) + entry.containers,
                 "origin": entry.origin,
                 "holders": sorted(filter(None, map(describe, entry.holds))),

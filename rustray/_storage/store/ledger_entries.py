@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from rustray._base.entity import entity
 from rustray._base.errors import OptionError
 from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber, node_client
 from rustray._base.model.structs import Struct
@@ -16,7 +17,7 @@ class InvalidRequest(OptionError):
     """A client made an invalid request, such as writing beyond its block. The node closes its connection."""
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class Segment:
     number: int
     size: int
@@ -33,7 +34,7 @@ class Segment:
     idle_since: float | None = None  # when `Allocator.expired` first found the segment without blocks
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class Block:
     segment: Segment
     offset: int
@@ -44,7 +45,7 @@ class Block:
     is_retired: bool = False  # a process may map the block, and cannot report when it stops
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class BlockRequest:
     """A request for a block: from a client that will write to it, or for an object that will be pulled or spilled."""
 
@@ -69,7 +70,7 @@ PULLING = 8  # The value is on another node. This node has requested it, or is c
 LOCAL = (BLOCK, SPILLING)  # the states of an object whose value is in the memory or on the disk of this node
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class StoredObject:
     """An object.
 
@@ -107,7 +108,7 @@ class StoredObject:
         return self.remote is not None and self.remote.owner_node != 0
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class RemoteInfo:
     owner_node: NodeNumber  # the number of the owner node, or 0 if this is the owner node
     # Another node keeps a copy, so the copy here can be dropped and is never spilled.
@@ -133,7 +134,7 @@ class RemoteInfo:
         self.sends[node] = self.sends.get(node, 0) + 1
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class StoreClient:
     """A connected client, and the entries to update when it disconnects. The dicts are ordered sets."""
 
@@ -144,7 +145,7 @@ class StoreClient:
     without_value: dict[StoredObject, None] = field(default_factory=dict, init=False)
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class StoreNode(StoreClient):
     """Another node. It is also a client, which stands for all clients of that node."""
 

@@ -301,8 +301,9 @@ class Holders:
 
     # Messages from other nodes, see `federation.py`
 
-    def on_hold(self, node: NodeNumber, oids: list[bytes]) -> None:
-        for oid in oids:
+    def on_hold(self, message: Hold, node: NodeNumber) -> None:
+
+        for oid in message.objects:
             self._table.add_holds(self._table.entry(oid), node_client(node), 1)
 
     def on_release(self, message: Release, node: NodeNumber) -> None:
@@ -316,7 +317,7 @@ class Holders:
                 self._table.add_holds(self._table.entry(oid), message.client, 1)
 
     def on_take_over(self, message: TakeOver, node: NodeNumber) -> None:
-        self.on_hold(node, message.objects)
+        self.on_hold(Hold(message.objects), node)
         self._table.send(message.giver, TakenOver(node, message.objects))
 
     def on_taken(self, message: TakenOver, _node: NodeNumber) -> None:

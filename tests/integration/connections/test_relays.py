@@ -41,7 +41,7 @@ class Node:
         self.neighbours = Neighbours(self.loop, number, (1, 2), self._dial, self.epochs.append)
         self.relays = Relays(self.loop, self.neighbours, self._deliver)
         self.neighbours.handlers.on(ToClient, lambda message, _node: self.numbers.append(message.client))
-        self.neighbours.serve(self.down.append)
+        self.neighbours.on_down = self.down.append
         self.delivered: asyncio.Queue[tuple[Message, list[int]]] = asyncio.Queue()
         self.accepts = True
         self.server = ChannelServer(security, self._on_channel)

@@ -189,7 +189,7 @@ def test_metrics_of_heads_network_and_objects(kept: list[Any]) -> None:
     assert row["used"] >= 8 << 20 and row["capacity"] > row["used"] and row["count"] >= 1
     largest = row["objects"][0]
     assert largest["id"] == kept[1].hex() and largest["size"] >= 8 << 20
-    assert largest["place"] == "memory" and largest["references"] >= 1 and largest["owner_node"] == 1
+    assert largest["place"] == "memory" and largest["references"] >= 1
     assert len(query(queries.ListObjects(0))[0]["objects"]) == 0
 
 

@@ -27,8 +27,11 @@ def node(status: int | None, joined: bool) -> Any:
         (None, False, 1),  # without a head
     ],
 )
-def test_exit_status(status: int | None, joined: bool, expected: int) -> None:
-    assert wait([node(status, joined)], os.getppid(), head_timeout=0.0) == expected
+def test_exit_status(
+    status: int | None, joined: bool, expected: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rustray._cli.start.HEAD_TIMEOUT_S", 0.0)
+    assert wait([node(status, joined)], os.getppid()) == expected
 
 
 def test_the_command_ends_when_its_parent_has_ended() -> None:

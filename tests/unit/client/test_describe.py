@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from rustray._api.explain import Explanation, explain
-from rustray._base.wire.messages.client_node import Ask, Welcome
+from rustray._base.wire.messages.client_node import Ask, DescribeTask, Welcome
 from tests.support.clocks import ManualClock
 from tests.support.head import DRIVER
 from tests.support.leases import Bench
@@ -71,7 +71,7 @@ def test_a_task_is_found_by_its_number(bench: Bench) -> None:
     assert find(first)["state"] == "ended"
     assert find(10**6)["state"] == "unknown"
     bench.to_node.receive()
-    bench.session.describer.on_explain(5, second)
+    bench.session.describer.on_explain(DescribeTask(0, 5, second))
     (described,) = bench.to_node.receive()
     assert (described.token, described.description["function"]) == (5, "f")
 

@@ -14,6 +14,7 @@ from rustray._base.errors import (
 )
 from rustray._base.model.exits import ExitKind
 from rustray._base.wire.messages.client_node import (
+    ClassInfeasible,
     KillWorker,
     LeaseJobChanged,
     MeasuredRunTimes,
@@ -302,14 +303,14 @@ def test_a_cancelled_task_does_not_fail_again(bench: Bench) -> None:
     first, _second = bench.submit(2)
     assert first.task is not None
     bench.session.tasks.cancel(first.task, force=False, recursive=True)
-    bench.leases.on_infeasible(KEY, "Missing: 1 GPU")
+    bench.leases.on_infeasible(ClassInfeasible(KEY, "Missing: 1 GPU"))
     assert (bench.target.metrics["f"].cancelled, bench.target.metrics["f"].failed) == (1, 1)
 
 
 def test_infeasible_tasks_fail_and_later_ones_ask_again(bench: Bench) -> None:
     entries = bench.submit(2)
     bench.demands()
-    bench.leases.on_infeasible(KEY, "Missing: 1 GPU")
+    bench.leases.on_infeasible(ClassInfeasible(KEY, "Missing: 1 GPU"))
     assert all(isinstance(error_of(entry), InfeasibleError) for entry in entries)
     assert bench.demands() == [0]
     bench.submit()

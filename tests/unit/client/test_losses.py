@@ -9,6 +9,7 @@ import pytest
 
 from rustray._base.model.exits import ExitKind
 from rustray._base.model.options import TaskOptions
+from rustray._base.wire.messages.client_node import LeaseLost
 from rustray._base.wire.messages.specs import JobTime
 from rustray._base.wire.messages.tasks import TaskAnswer, TasksDone
 from rustray._client import losses
@@ -85,7 +86,7 @@ class TestDeath:
         worker = bench.worker()
         worker.start(entries[0].task.number)
         worker.connection.send([TasksDone([TaskAnswer(entries[0].task.number, b"result")], 0.0)])
-        bench.leases.on_lease_lost(worker.lease, ExitKind.SIGNAL, "ended")
+        bench.leases.on_lease_lost(LeaseLost(worker.lease, ExitKind.SIGNAL, "ended"))
         assert entries[0].state == VALUE
 
     def test_tasks_fail_if_no_worker_ever_starts_one(self, bench: Bench) -> None:

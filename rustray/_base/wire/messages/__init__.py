@@ -6,8 +6,10 @@ accepts one direction (`wire.codec`), and passes each message to the handler of 
 Start with `tasks`, the messages between a submitter and a worker.
 """
 
+import sys
 from collections.abc import Callable
-from typing import Concatenate, Generic, ParamSpec, TypeVar, Union
+from operator import attrgetter
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, Union
 
 from rustray._base.errors import OptionError
 from rustray._base.model.structs import Struct
@@ -52,11 +54,22 @@ M = TypeVar("M", bound=Message)
 P = ParamSpec("P")
 
 
+def handled_class(handler: Callable[..., object]) -> Any:
+    """Return the annotation of the first parameter. `get_type_hints` would compile all of them, at each start."""
+    name, *_ = handler.__annotations__.values()
+    return attrgetter(name)(sys.modules[handler.__module__])
+
+
 class Dispatcher(Generic[P]):
     """Passes each message to the handler of its class. `P` are further arguments, such as the sender."""
 
     def __init__(self) -> None:
         self.handlers: dict[type[Message], Callable[..., object]] = {}
+
+    def add(self, *handlers: Callable[Concatenate[Any, P], object]) -> None:
+        """Let each function handle the class with which its first parameter is annotated."""
+        for handler in handlers:
+            self.on(handled_class(handler), handler)
 
     def on(self, kind: type[M], handler: Callable[Concatenate[M, P], object]) -> None:
         self.handlers[kind] = handler

@@ -39,8 +39,8 @@ def main() -> None:
 
 
 def _running_head(name: str) -> Process | None:
-    group = registry.clusters().get(name, ())
-    return next((process for process in group if process.role == "head" and process.is_running), None)
+    heads = registry.heads_in(registry.clusters().get(name, ()))
+    return next(iter(registry.running_in(heads)), None)
 
 
 def find_again(request: Message) -> Process | None:

@@ -6,8 +6,9 @@ import pytest
 
 from rustray._base.model.options import job_options
 from rustray._base.model.resources import Resources
+from rustray._base.wire.messages.node_head import Grant
 from rustray._cluster.scheduler.core import Scheduler
-from rustray._cluster.scheduler.events import ClassAdded, DemandChanged, Grant, JobAdded, NodeAdded
+from rustray._cluster.scheduler.events import ClassAdded, DemandChanged, JobAdded, NodeAdded
 from rustray.errors import OptionError
 
 

@@ -103,7 +103,7 @@ def test_the_token_is_not_enough_without_the_certificate(tmp_path: Path, has_cer
     security = with_folder(tmp_path / "tls")
     contexts = tls.create_contexts(WITHOUT_FOLDER)
     if not has_certificate:
-        contexts = replace(contexts, dialer=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+        contexts = contexts._replace(dialer=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     contexts.dialer.load_verify_locations(cadata=security.ca.decode())
     with pytest.raises(LinkRefused):
         greet(SecureLink(contexts, security.token, dials=True), link(security, dials=False))

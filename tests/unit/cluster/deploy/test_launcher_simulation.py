@@ -11,6 +11,7 @@ import pytest
 from rustray._base.model.launches import LABEL, Launch, LaunchedNode
 from rustray._base.model.resources import Resources
 from rustray._base.text.launches import too_large_text
+from rustray._base.wire.messages.node_head import Grant, LeaseReturned
 from rustray._cluster.deploy.autoscaler import IDLE_S, Autoscaler, share
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.core import Scheduler
@@ -53,13 +54,13 @@ class Site:
         self.ids = map(str, itertools.count())
         self.jobs: dict[str, Job] = {}
         self.started: set[str] = set()
-        self.running: list[tuple[float, events.Grant]] = []
+        self.running: list[tuple[float, Grant]] = []
         self.ran_on: dict[bytes, str | None] = {}
         self.send(events.NodeAdded("login", Resources.of(memory=500)))
 
     def send(self, event: events.Event) -> None:
         for action in self.scheduler.step(event, self.now):
-            if isinstance(action, events.Grant):
+            if isinstance(action, Grant):
                 self.running.append((self.now + self.rng.choice([10, 60, 400]), action))
                 self.ran_on[action.key] = self.jobs[action.node].on
 
@@ -78,7 +79,7 @@ class Site:
             if end <= self.now:
                 self.running.remove((end, grant))
                 self.send(events.DemandChanged(grant.key, CLIENT, 0))
-                self.send(events.LeaseReturned(grant.lease))
+                self.send(LeaseReturned(grant.lease))
         for name, job in list(self.jobs.items()):
             if job.is_draining and not self.leases(name):
                 del self.jobs[name]

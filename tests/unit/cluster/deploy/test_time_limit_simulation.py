@@ -10,6 +10,8 @@ import pytest
 
 from rustray._base.model.launches import LABEL, Launch, LaunchedNode, needed_s
 from rustray._base.model.resources import Resources
+from rustray._base.wire.messages.client_node import Revoke
+from rustray._base.wire.messages.node_head import Grant, LeaseReturned
 from rustray._cluster.deploy.autoscaler import Autoscaler, share
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.core import Scheduler
@@ -55,16 +57,16 @@ class Site:
         self.jobs: dict[str, Job] = {}
         self.ended: list[Job] = []
         self.sweeps: dict[bytes, Sweep] = {}
-        self.running: dict[int, tuple[events.Grant, float]] = {}
+        self.running: dict[int, tuple[Grant, float]] = {}
         self.revoked: set[int] = set()
 
     def send(self, event: events.Event) -> None:
         actions = self.scheduler.step(event, self.now)
         invariants.check(self.scheduler)
         for action in actions:
-            if isinstance(action, events.Grant):
+            if isinstance(action, Grant):
                 self.begin(action)
-            elif isinstance(action, events.Revoke):
+            elif isinstance(action, Revoke):
                 self.revoked.add(action.lease)
 
     def submit(self, seconds: float, count: int, *, is_actor: bool = False) -> Sweep:
@@ -81,12 +83,12 @@ class Site:
         running = sum(grant.key == key for grant, _began in self.running.values())
         self.send(events.DemandChanged(key, CLIENT, self.sweeps[key].waiting + running))
 
-    def begin(self, grant: events.Grant) -> None:
+    def begin(self, grant: Grant) -> None:
         self.sweeps[grant.key].waiting -= 1
         self.jobs[grant.node].begun += 1
         self.running[grant.lease] = grant, self.now
 
-    def finish(self, grant: events.Grant) -> None:
+    def finish(self, grant: Grant) -> None:
         """Do what the owner does after a task."""
         sweep = self.sweeps[grant.key]
         if not sweep.is_measured:
@@ -100,9 +102,9 @@ class Site:
         else:
             del self.running[grant.lease]
             self.ask(grant.key)
-            self.send(events.LeaseReturned(grant.lease))
+            self.send(LeaseReturned(grant.lease))
 
-    def leases(self, name: str) -> list[tuple[events.Grant, float]]:
+    def leases(self, name: str) -> list[tuple[Grant, float]]:
         return [(grant, began) for grant, began in self.running.values() if grant.node == name]
 
     def end(self, name: str) -> None:

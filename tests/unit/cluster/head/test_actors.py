@@ -6,9 +6,10 @@ import pytest
 
 from rustray._base.errors import ActorAlreadyExistsError, ActorNotFoundError, InfeasibleError, error_packing
 from rustray._base.wire.messages import client_node, node_head
+from rustray._base.wire.messages.client_node import Revoke
+from rustray._base.wire.messages.node_head import LeaseBlocked
 from rustray._base.wire.messages.queries import FindActor, ListActors
 from rustray._cluster.head.actors import UNKNOWN_FOR_S
-from rustray._cluster.scheduler.events import LeaseBlocked, Revoke
 from tests.support.head import DRIVER, HANDLE, OTHER, PACKED, Bench, dead_causes, to_clients
 
 KEY = b"k" * 16

@@ -72,7 +72,10 @@ def test_a_kill_by_the_kernel_counts_like_our_own(
     guard = memory.MemoryGuard(
         Mock(),
         Mock(drivers=list),
-        Mock(by_key={b"f": SimpleNamespace(spec={"name": "fit", "retriable": True})}),
+        Mock(
+            by_key={b"f": SimpleNamespace(spec={"name": "fit", "retriable": True})},
+            name_of=lambda _key: "fit",
+        ),
         Mock(workers={}, warm=Mock(size=0), spare_workers=lambda _now: []),
         Mock(here={worker.client: WorkerLease(worker, 9, b"f") for worker in (killed, other)}),
         int,

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import pytest
 
+from rustray._base.wire.messages.node_head import (
+    LeaseResumed,
+    LeaseReturned,
+    LeaseSuspended,
+    Resume,
+    Suspend,
+    WorkerSize,
+)
 from rustray._cluster.scheduler.events import (
     ClassAdded,
     EstimateChanged,
     Event,
     JobAdded,
     LeaseAdopted,
-    LeaseResumed,
-    LeaseReturned,
-    LeaseSuspended,
     NodeDraining,
     NodeMemory,
-    Resume,
-    Suspend,
     Tick,
-    WorkerSize,
 )
 from rustray._cluster.scheduler.ledger_entries import visible
 from tests.support import seeds

@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from rustray._cluster.scheduler.events import ClientGone, FunctionLimit, JobEnded
+from rustray._base.wire.messages.node_head import ClientGone
+from rustray._cluster.scheduler.events import FunctionLimit, JobEnded
 from tests.support.scheduler import Env
 
 

@@ -10,19 +10,18 @@ from typing import Any
 import pytest
 
 from rustray._base.model.resources import EXISTS, IN, NOT_IN, Resources
+from rustray._base.wire.messages.client_node import Revoke
+from rustray._base.wire.messages.node_head import Grant, LeaseReturned
 from rustray._cluster.scheduler.core import Scheduler
 from rustray._cluster.scheduler.events import (
     ANYWHERE,
     ClassAdded,
     Constraint,
     DemandChanged,
-    Grant,
     Infeasible,
-    LeaseReturned,
     NodeAdded,
     NodeDraining,
     NodeRemoved,
-    Revoke,
     Tick,
 )
 from tests.support import invariants

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from rustray._cluster.scheduler.events import (
-    ClientGone,
-    Infeasible,
-    JobEnded,
-    NodeRemoved,
-)
+from rustray._base.wire.messages.node_head import ClientGone
+from rustray._cluster.scheduler.events import Infeasible, JobEnded, NodeRemoved
 from tests.support.scheduler import Env
 
 

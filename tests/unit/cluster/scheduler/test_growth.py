@@ -7,6 +7,7 @@ import pytest
 from rustray._base.model.launches import LABEL, Launch, SlotDemand
 from rustray._base.model.resources import HAS_CPUS, IN, YES, Match, Resources
 from rustray._base.text.launches import too_large_text
+from rustray._base.wire.messages.node_head import Grant
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.core import Scheduler
 
@@ -26,7 +27,7 @@ def scheduler() -> Scheduler:
 
 
 def granted(scheduler: Scheduler, event: events.Event) -> list[str]:
-    return [action.node for action in scheduler.step(event, 0.0) if isinstance(action, events.Grant)]
+    return [action.node for action in scheduler.step(event, 0.0) if isinstance(action, Grant)]
 
 
 def submit(scheduler: Scheduler, request: Resources, **options: object) -> list[str]:

@@ -7,14 +7,8 @@ import random
 import pytest
 
 from rustray._base.model.resources import Resources
-from rustray._cluster.scheduler.events import (
-    ClientGone,
-    DemandChanged,
-    JobEnded,
-    LeaseBlocked,
-    LeaseUnblocked,
-    NodeAdded,
-)
+from rustray._base.wire.messages.node_head import ClientGone, LeaseBlocked, LeaseUnblocked
+from rustray._cluster.scheduler.events import DemandChanged, JobEnded, NodeAdded
 from tests.support import seeds
 from tests.support.placement_groups import Env
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rustray._cluster.scheduler.events import EstimateChanged, NodeMemory, WorkerSize
+from rustray._base.wire.messages.node_head import WorkerSize
+from rustray._cluster.scheduler.events import EstimateChanged, NodeMemory
 from tests.support.scheduler import Env, at_wake
 from tests.support.scheduler_world import SchedulerWorld
 

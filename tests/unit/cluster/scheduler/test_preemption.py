@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from rustray._cluster.scheduler.events import ClientGone, JobEnded, NodeRemoved, Suspend
+from rustray._base.wire.messages.node_head import ClientGone, Suspend
+from rustray._cluster.scheduler.events import JobEnded, NodeRemoved
 from rustray._cluster.scheduler.preemption import GRACE_S
 from tests.support.scheduler import Env, at_wake, behind_long
 

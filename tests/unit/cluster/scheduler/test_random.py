@@ -5,13 +5,8 @@ from __future__ import annotations
 import pytest
 
 from rustray._base.model.resources import Resources
-from rustray._cluster.scheduler.events import (
-    ClassAdded,
-    DemandChanged,
-    LeaseUnblocked,
-    NodeAdded,
-    Tick,
-)
+from rustray._base.wire.messages.node_head import LeaseUnblocked
+from rustray._cluster.scheduler.events import ClassAdded, DemandChanged, NodeAdded, Tick
 from tests.support import seeds
 from tests.support.random_scheduler import World
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter, deque
 
 from rustray._base.model.resources import Resources
+from rustray._base.wire.messages.client_node import Revoke
+from rustray._base.wire.messages.node_head import Grant, LeaseReturned
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.core import Scheduler
 from tests.support.operations import count_lines
@@ -21,11 +23,11 @@ def share_cluster(workers: int) -> None:
         actions = deque(scheduler.step(event, now))
         while actions:
             match action := actions.popleft():
-                case events.Grant():
+                case Grant():
                     holders[action.lease] = action.key
-                case events.Revoke():
+                case Revoke():
                     del holders[action.lease]
-                    actions += scheduler.step(events.LeaseReturned(action.lease), now)
+                    actions += scheduler.step(LeaseReturned(action.lease), now)
 
     for node in range(workers // NODE_CPUS):
         step(events.NodeAdded(f"n{node}", Resources.of(CPU=NODE_CPUS)), 0.0)
