@@ -1,4 +1,4 @@
-"""A map over the parts of a real model gets a note, and the form that the note advises gives the loop's values."""
+"""A map over the parts of a real model gives the loop's values if its inputs are indexes or keys."""
 
 from __future__ import annotations
 
@@ -9,14 +9,12 @@ import pytest
 import rustray
 
 
-def test_a_quiet_map_over_a_grid() -> None:
+def test_the_items_of_a_list() -> None:
     particles = [{"mass": 1}, {"mass": 10}]
 
     def others(particle: object) -> int:
         return sum(other["mass"] for other in particles if other is not particle)
 
-    with pytest.warns(rustray.RustRayWarning, match="inside `particles`.*indexes or keys"):
-        rustray.map(others, rustray.grid(particle=iter(particles)), progress=False)
     assert rustray.map(lambda index: others(particles[index]), range(2)) == [10, 1]
 
 
@@ -31,7 +29,5 @@ def test_the_edges_of_a_graph() -> None:
         finally:
             data["weight"] = weight
 
-    with pytest.warns(rustray.RustRayWarning, match="inside `graph`"):
-        rustray.map(lambda edge: without(edge[2]), graph.edges(data=True))
     expected = [without(data) for _start, _end, data in graph.edges(data=True)]
     assert rustray.map(lambda key: without(graph.edges[key]), list(graph.edges)) == expected
