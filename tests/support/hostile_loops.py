@@ -18,6 +18,7 @@ import tempfile
 import textwrap
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 from rustray._base.errors import OptionError
 from rustray._loops.advice import earlier_iteration
@@ -496,7 +497,7 @@ def outcome_in_module(seed: int, load: Callable[[str], Any]) -> str:
     module = notebook.space["study"] = load(source)
     code = module.run.__code__
     try:
-        with contextlib.redirect_stderr(io.StringIO()):
+        with mock.patch.dict(sys.modules, __main__=notebook.shell.user_module):
             notebook.run_loop("study.main()", f"{module.__name__}.run.x")
     except OptionError:
         return "refused"

@@ -91,10 +91,8 @@ async def run_loop_cell(
         if "seed" not in options.given:
             elements = elements._replace(seeds=seeds)
         start = functools.partial(start, session=session, cards=cards, held=held)
-        planning_s = time.monotonic() - driver.execution_began
         with advising_on_handles(), seeds.advancing(), held.recording(execution, replay):
             results = run_map(shell, start, name, elements, execution)
-        cards.add_planning(planning_s)
         if execution.identity:
             all_seeds.append(seeds.for_next_loop())
             if resume:

@@ -78,7 +78,7 @@ class _Running:
     """An execution of a loop. `marks` stand for the values of its variables, and `call` for the running callee."""
 
     name: str
-    loop: _Loop
+    code: _Loop
     frame: object
     marks: list[Any]
     call: tuple[int, object]
@@ -89,13 +89,13 @@ class _Running:
 
     def inputs_since(self, earlier: _Running) -> float | None:
         """Return how many iterations have begun since the last sample, or None if this is another execution."""
-        if (self.frame, self.loop) != (earlier.frame, earlier.loop):
+        if (self.frame, self.code) != (earlier.frame, earlier.code):
             return None
         if self.marks == earlier.marks:  # two inputs may be equal, as in `[0.5] * 20`
-            return self.loop.calls_once and self.call[0] == earlier.call[0] and self.call != earlier.call
+            return self.code.calls_once and self.call[0] == earlier.call[0] and self.call != earlier.call
         new, old = self.marks[0], earlier.marks[0]
         step = new - old if type(new) is type(old) is int else 0
-        if self.loop.is_in_while and step <= 0:  # nothing shows the rounds of a `while`
+        if self.code.is_in_while and step <= 0:  # nothing shows the rounds of a `while`
             return None
         # If iterations are shorter than a tick, a counter shows how many there were.
         return max(1, step) if earlier.samples == 1 else 1

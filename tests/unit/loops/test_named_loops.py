@@ -10,10 +10,13 @@ import pytest
 
 from rustray._base.errors import OptionError
 from rustray._loops.compiler.locate import awaits_in_kernel
-from tests.support import hostile_nests
-from tests.support.hostile_loops import outcome_in_function
+from tests.support import hostile_nests, local_modules
+from tests.support.hostile_loops import outcome_in_function, outcome_in_module
+from tests.support.local_modules import Load
 from tests.support.loops import described
 from tests.support.loops_in_process import LocalNotebook
+
+folder, load = local_modules.folder, local_modules.load
 
 FUNCTIONS = """
 def experiment(size, trials=(0, 1), log=None):
@@ -316,3 +319,26 @@ def test_a_refusal_gives_the_name_that_avoids_it(cell: str) -> None:
 
 def test_random_named_loops_in_functions_are_equal_or_refused() -> None:
     assert [outcome_in_function(seed, "x") for seed in range(10)].count("equal") >= 3
+
+
+HIDDEN_CHANGE = "seen = []\ndef note(x):\n    getattr(seen, 'app' + 'end')(x)\n    return solve(x)"
+
+
+def test_a_guard_that_refuses_the_outer_loop_gives_no_name_for_the_same_lines() -> None:
+    notebook = LocalNotebook(HIDDEN_CHANGE)
+    with pytest.raises(OptionError, match="in a worker") as raised:
+        notebook.run_loop("out = []\nfor size in [1, 2]:\n    for trial in range(3): out.append(note(trial))")
+    assert "--map trial" not in str(raised.value)
+
+
+def test_a_name_that_a_guard_has_refused_is_not_advised_again() -> None:
+    notebook = LocalNotebook(HIDDEN_CHANGE)
+    cell = "out = []\nwhile not out:\n    for trial in range(3): out.append(note(trial))"
+    for options, is_advised in ("", True), ("trial", False), ("", False):
+        with pytest.raises(OptionError) as raised:
+            notebook.run_loop(cell, options)
+        assert ("write `%%remote --map trial`" in str(raised.value)) == is_advised
+
+
+def test_random_loops_in_modules_are_equal_or_refused(load: Load) -> None:
+    assert [outcome_in_module(seed, load) for seed in range(10)].count("equal") >= 3

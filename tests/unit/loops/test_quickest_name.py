@@ -29,14 +29,12 @@ class Cell:
         self.round = 0
         self.bare = "bare"
         monkeypatch.setattr(quickest_name, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self.names = SimpleNamespace(line_with=lambda _names: self.bare)
         driver: Any = self
         self.advice = NameAdvice(driver, lambda: 8)
 
     def line_with(self, _site: object, names: tuple[str, ...]) -> str:
         return "" if "bad" in names else " ".join(sorted(names))
-
-    def bare_line(self) -> str:
-        return self.bare
 
     def outer_round(self, _execution: object) -> int:
         return self.round

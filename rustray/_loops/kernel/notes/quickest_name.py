@@ -20,9 +20,8 @@ from rustray._base.errors import RustRayError
 from rustray._base.model.runs import RunUsage
 from rustray._loops.kernel.cell_driver import CellDriver
 from rustray._loops.kernel.executions import Execution
-from rustray._maps.records import Advice, Origin
+from rustray._maps.records import Advice
 from rustray._maps.state import MapState
-from rustray._maps.worker.batch import STALL_S
 
 GAIN = 1.5
 """A new first line is advised only if the measurements predict this many times the speed."""
@@ -80,11 +79,11 @@ class NameAdvice:
     def __init__(self, driver: CellDriver, count_cpus: Callable[[], float]) -> None:
         self._driver = driver
         self._count_cpus = functools.cache(count_cpus)
-        self._bare_line = functools.cache(driver.bare_line)
+        self._bare_line = functools.cache(lambda: driver.names.line_with([]))
         self._sites: dict[str, SiteTimes] = defaultdict(SiteTimes)
         self._notes: dict[str, str] = {}  # by the name of the site, and by "" for the whole cell
         self._withdraw = contextlib.ExitStack()
-        self._sampled_s = self._longest_s = 0.0  # in the present execution
+        self._longest_s = 0.0  # in the present execution
         self._round: object = None
         self._rounds_s: list[float] = []  # the time that the bare line would need for each of its inputs
         self._elapsed_s = self._ended = 0.0
@@ -98,47 +97,45 @@ class NameAdvice:
         if options.background or options.task_options.keys() & {"num_gpus", "max_concurrency"}:
             return execution
         self._withdraw.close()
-        self._sampled_s = self._longest_s = 0.0
-        outer_round = self._driver.outer_round(execution)
-        return execution._replace(advise=functools.partial(self._check, execution, outer_round))
+        self._longest_s = 0.0
+        self._add_other_lines(until=self._driver.execution_began)
+        if (outer_round := self._driver.outer_round(execution)) != self._round:
+            self._round = outer_round
+            self._rounds_s.append(0.0)
+        return execution._replace(advise=functools.partial(self._check, execution))
 
-    def _check(self, execution: Execution, outer_round: object, state: MapState) -> None:
+    def _check(self, execution: Execution, state: MapState) -> None:
         times = self._sites[execution.site.name]
-        has_news = bool(state.loop.samples) or state.is_success
-        while state.loop.samples:
-            sample = state.loop.samples.popleft()
-            self._longest_s = max(self._longest_s, sample.seconds)
-            self._sampled_s += sample.totals[""]["seconds"]
-            for path, total in sample.totals.items():
-                times.totals[path].update(total)
-        if has_news:
+        if state.loop.samples or state.is_success:
+            while state.loop.samples:
+                sample = state.loop.samples.popleft()
+                self._longest_s = max(self._longest_s, sample.seconds)
+                for path, total in sample.totals.items():
+                    times.totals[path].update(total)
             with contextlib.suppress(RustRayError):  # the loss of the head must not end the loop
-                self._predict(execution, outer_round, state, times)
+                self._predict(execution, state, times)
             self._withdraw.close()
         for note in filter(None, self._notes.values()):
             if note not in state.notes:
                 state.note(Advice(note))
                 self._withdraw.callback(state.withdraw_note, note)
 
-    def _predict(self, execution: Execution, outer_round: object, state: MapState, times: SiteTimes) -> None:
+    def _predict(self, execution: Execution, state: MapState, times: SiteTimes) -> None:
         usage = state.report.usage or RunUsage()
-        work_s = max(self._sampled_s, usage.work_s)
-        if work_s >= STALL_S or self._rounds_s:
-            whole = times.totals[""]
+        whole = times.totals[""]
+        work_s = max(whole["seconds"], times.work_s + usage.work_s)
+        if whole or self._ended:
             threads = round(whole["cpu"] / max(1, whole["seconds"]))
-            self._slots = max(
-                1, self._count_cpus() // max(1, threads, execution.options.task_options.get("num_cpus", 1))
-            )
-        slots = self._slots
+            cpus = max(1, threads, execution.options.task_options.get("num_cpus", 1))
+            self._slots = max(1, self._count_cpus() // cpus)
+        longest_s = max(self._longest_s, usage.longest_s)
         # The elapsed time also has the start of the workers, which no name avoids.
-        inputs = max(1, len(state.inputs) - state.done + state.counts[Origin.COMPUTED])
-        parallel_s = min(
-            state.elapsed_s, makespan(inputs, work_s, max(self._longest_s, usage.longest_s), slots)
+        parallel_s = times.parallel_s + min(
+            state.elapsed_s, makespan(len(state.inputs), work_s - times.work_s, longest_s, self._slots)
         )
-        all_work_s, all_parallel_s = times.work_s + work_s, times.parallel_s + parallel_s
         note = ""
-        for predicted_s, names in times.choices(all_work_s, slots):
-            if all_parallel_s >= max(GAIN * predicted_s, predicted_s + SAVED_S):
+        for predicted_s, names in times.choices(work_s, self._slots):
+            if parallel_s >= max(GAIN * predicted_s, predicted_s + SAVED_S):
                 if names not in times.lines:
                     times.lines[names] = self._driver.line_with(execution.site, names)
                 if line := times.lines[names]:
@@ -146,31 +143,24 @@ class NameAdvice:
                     break
         self._notes[execution.site.name] = note
         if state.is_success:
-            times.work_s, times.parallel_s = all_work_s, all_parallel_s
+            times.work_s, times.parallel_s = work_s, parallel_s
             if execution.options.loop_names:
-                self._note = state.note
-                self._add_execution(outer_round, work_s)
+                elapsed_s = time.monotonic() - self._driver.execution_began
+                # The first execution also starts the workers.
+                self._elapsed_s += elapsed_s if self._ended else min(elapsed_s, work_s)
+                self._rounds_s[-1] += usage.work_s
+                self._ended, self._note = time.monotonic(), state.note
                 self._notes[""] = self._loss()
 
-    def _add_execution(self, outer_round: object, work_s: float) -> None:
-        now, began = time.monotonic(), self._driver.execution_began
-        self._add_other_lines(until=began)
-        # The first execution also starts the workers.
-        self._elapsed_s += now - began if self._rounds_s else min(now - began, work_s)
-        if outer_round != self._round:
-            self._rounds_s.append(0.0)
-        self._rounds_s[-1] += work_s
-        self._round, self._ended = outer_round, now
-
     def _add_other_lines(self, until: float) -> None:
-        if self._rounds_s:
+        if self._ended:
             self._rounds_s[-1] += until - self._ended
             self._elapsed_s += until - self._ended
 
     def end_cell(self) -> None:
         """Judge a named cell with the lines after its last execution."""
         self._add_other_lines(until=time.monotonic())
-        if self._rounds_s and (loss := self._loss()):
+        if self._ended and (loss := self._loss()):
             self._note(Advice(loss))
 
     def _loss(self) -> str:

@@ -77,11 +77,6 @@ class CellCards:
             self._card.follow(state, id)
         return self._card
 
-    def add_planning(self, seconds: float) -> None:
-        """Count the time before the run of the latest execution. The proof for a refit may take longer than the run."""
-        if self._card is not None:
-            self._card.add_time(seconds)
-
     @contextlib.contextmanager
     def running_cell(self) -> Iterator[None]:
         """Enter this block around all lines of the cell."""
@@ -144,9 +139,6 @@ class CellCard(MapCard):
             self._sites = self.totals()
             self._earlier_notes = dict.fromkeys([*self._earlier_notes, *progress.sentences(self.state)])
             self.state, self.id = state, id
-
-    def add_time(self, seconds: float) -> None:
-        self._sites.setdefault(loop_of(self.state).title, SiteTotals()).elapsed_s += seconds
 
     def totals(self) -> dict[str, SiteTotals]:
         """Return the sums for each site, with the latest execution."""
