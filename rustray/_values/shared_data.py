@@ -7,31 +7,31 @@ show those inside an array, or inside an object that the program has assigned la
 from __future__ import annotations
 
 import itertools
+import linecache
 import pkgutil
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from types import CodeType
 from typing import Any, NamedTuple
 
 from rustray._integrations.cloudpickle import by_identity, identity_of
 from rustray._pickling import copies, modules
 from rustray._pickling.local_modules.nodes import is_internal
-from rustray._pickling.local_modules.own_changes import is_loaded_lazily, looks_like_memo
+from rustray._pickling.local_modules.own_changes import CACHE_NAME, writes_of
+from rustray._pickling.local_modules.purposes import Purpose
 from rustray._pickling.local_modules.writers import (
-    functions_in,
     may_change_in_place,
     methods_of,
-    writers_of,
 )
 from rustray._values.inventory import Role, role_of
 
 
 class SharedData(NamedTuple):
-    """The attribute `name` of a class or a module. The `functions` of this `owner` may write it."""
+    """The attribute `name` of a class or a module. The functions in the `sources` may write it."""
 
     owner: Any
     name: str
     value: object
-    functions: Collection[CodeType]
+    sources: Collection[bytes]
 
     @property
     def label(self) -> str:
@@ -49,8 +49,9 @@ class SharedData(NamedTuple):
 
     @property
     def is_cache(self) -> bool:
-        name, functions = self.name, self.functions
-        return looks_like_memo(name, self.value, functions) or is_loaded_lazily(name, functions, [name])
+        writes = writes_of(self.sources, self.name)
+        is_filled = bool(writes) and all(write.guards or write.purpose is Purpose.MEMO for write in writes)
+        return is_filled or bool(CACHE_NAME.search(self.name))
 
 
 def find_shared(key: str) -> object:
@@ -65,23 +66,33 @@ def received_classes() -> list[type]:
     return list({id(cls): cls for cls in classes if cls.__module__ == "__main__"}.values())
 
 
+def cells_of(functions: Iterable[CodeType]) -> list[bytes]:
+    """Return the sources of the cells that have defined these functions."""
+    files = {code.co_filename for code in functions}
+    return ["".join(linecache.getlines(file)).encode() for file in files]
+
+
 def data_in_class(cls: type) -> Iterator[SharedData]:
-    return (SharedData(cls, name, value, methods_of(cls)) for name, value in _data_in(cls))
+    return (SharedData(cls, name, value, cells_of(methods_of(cls))) for name, value in _data_in(cls))
 
 
-def data_in_modules(names: Collection[str] = ()) -> Iterator[SharedData]:
-    """Yield the data of the running code's local modules that they may write, or that has one of these `names`."""
-    for local in filter(None, map(modules.find, sorted(copies.sent_modules()))):
-        text = local.source.text
+def data_in_modules(names: Collection[str] = (), cells: Collection[bytes] = ()) -> Iterator[SharedData]:
+    """Yield the data of the running code's local modules that has one of these `names`, or that code may write."""
+    sent = list(filter(None, map(modules.find, sorted(copies.sent_modules()))))
+    for local in sent:
         variables = modules.variables_of(local.module).values()
         classes = [
             part for part in variables if issubclass(type(part), type) and part.__module__ == local.name
         ]
+        sources = [
+            *cells,
+            *(other.source.text for other in sent if other is local or local.name in other.uses),
+        ]
         for owner in local.module, *classes:
             for name, value in _data_in(owner):
-                is_written = may_change_in_place(text, name) and writers_of(name, functions_in(text))
+                is_written = any(may_change_in_place(text, name) for text in sources)
                 if is_written or name in names or type(value) is itertools.count:
-                    yield SharedData(owner, name, value, functions_in(text))
+                    yield SharedData(owner, name, value, sources)
 
 
 def _data_in(owner: object) -> Iterator[tuple[str, object]]:

@@ -16,10 +16,12 @@ from rustray._pickling.local_modules.edits import AttributeEdit, DeleteAttribute
 from rustray._pickling.local_modules.nodes import Kind
 from rustray._pickling.local_modules.own_changes import (
     CACHE_NAME,
+    OwnChange,
     changes_since,
     counts_its_keys,
-    is_loaded_lazily,
+    is_loaded,
     whole_scope,
+    writes_of,
 )
 from rustray._pickling.local_modules.scopes import Path
 from rustray._pickling.local_modules.writers import methods_of
@@ -28,6 +30,7 @@ from rustray._values.changes import CannotPutBack, Change, ClassChange, Contents
 from rustray._values.inventory import Inventory, contents_of, objects_in
 from rustray._values.shared_data import (
     SharedData,
+    cells_of,
     data_in_class,
     data_in_modules,
     received_classes,
@@ -39,7 +42,7 @@ class OutsideWatch:
     """The state at the start of a cell, whose code has the `named` names, and writes the `written` ones."""
 
     def __init__(self, named: Collection[str], written: Collection[str]) -> None:
-        self._written = written
+        self._written = set(written)
         self._modules = changed_states()
         self._classes = list(map(ClassChange.of, received_classes()))
         of_classes = (data_in_class(before.target) for before in self._classes)
@@ -87,28 +90,27 @@ class OutsideWatch:
     def _of_classes(self) -> Iterator[tuple[str, list[Change]]]:
         for change in filter(None, map(ClassChange.since, self._classes)):
             cls = change.target
+            cells = cells_of(methods_of(cls))
+            has_objects = not is_plain_data(change.attributes)
             for name in change.removed:
                 yield f"{cls.__name__}.{name}", [ClassChange(cls, {}, [name])]
             for name, value in change.attributes.items():
-                is_loaded = type(value) not in (int, float) and is_loaded_lazily(
-                    name, methods_of(cls), change.attributes
-                )
-                if name in self._written or not (is_loaded or CACHE_NAME.search(name)):
+                is_cache = CACHE_NAME.search(name) or is_loaded(writes_of(cells, name), change.attributes)
+                if name in self._written or not (is_cache and has_objects):
                     yield f"{cls.__name__}.{name}", [_assignment(cls, name, value)]
 
     def _of_modules(self) -> Iterator[tuple[str, list[Change]]]:
         containers = set()
         changes = changes_since(self._modules)
-        # A result may look like a cache. All come back or none, so that no flag arrives without its model.
-        caches = [
-            change.edit.value if isinstance(change.edit, AttributeEdit) else change.node.value
-            for change in changes
-            if change.is_cache
-        ]
-        do_caches_stay = not is_plain_data(caches)
-        for node, place, edit, is_cache, *_rest in changes:
-            if is_cache and do_caches_stay and place.names[-1] not in self._written:
-                continue
+        # A result may look like a cache, so plain data comes back. But no flag must arrive without its model.
+        has_model = not all(_is_plain(change) for change in changes if change.is_loading)
+        for change in changes:
+            node, place, edit, is_cache, is_collected, _is_loading = change
+            if is_collected:  # its loss is an error, also under a private name
+                self._written.add(place.names[-1])
+            if is_cache and place.names[-1] not in self._written:
+                if has_model if change.is_loading else not _is_plain(change):
+                    continue
             if isinstance(edit, DeleteAttribute):
                 yield (
                     str(place),
@@ -120,6 +122,10 @@ class OutsideWatch:
                 containers.add(node)
                 keys, items, _attributes = contents_of(node.value)
                 yield str(place), [ContentsChange(node.value, keys, items, {}, (), None)]
+
+
+def _is_plain(change: OwnChange) -> bool:
+    return is_plain_data(change.edit.value if isinstance(change.edit, AttributeEdit) else change.node.value)
 
 
 def _assignment(owner: object, name: str, value: object) -> ClassChange | ContentsChange:

@@ -3,35 +3,43 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from types import CodeType, FunctionType
 
 from rustray._pickling import copies
+from rustray._pickling.global_names import code_names
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.baseline import changed_states
 from rustray._pickling.local_modules.nodes import Kind
-from rustray._pickling.local_modules.own_changes import changes_since, is_counted
-from rustray._values.shared_data import SharedData, data_in_modules
+from rustray._pickling.local_modules.own_changes import changes_since, collects
+from rustray._values.shared_data import SharedData, cells_of, data_in_modules
 from rustray._values.watch import WatchedObject
 
 
 class ModuleGuard:
-    """The state of the local modules at the start of a loop, except for the `private` modules and their submodules."""
+    """The state of the local modules at the start of a loop, except for the `private` modules and their submodules.
 
-    def __init__(self, private: Collection[str]) -> None:
+    `space` has the notebook's functions, which may write to a module too. The `body` may read what a function has left.
+    """
+
+    def __init__(self, private: Collection[str], space: Mapping[str, object], body: CodeType) -> None:
         self._private = tuple(f"{name}." for name in private)
         self._modules = copies.sent_modules()
+        functions = (value for value in space.values() if type(value) is FunctionType)
+        self._cells = cells_of(function.__code__ for function in functions if function.__globals__ is space)
+        self._read = code_names(body)
         self._start = changed_states()
-        self._has_loaded = False
         self._data = {
-            data.label: WatchedObject(data.value) for data in data_in_modules() if _may_collect(data)
+            data.label: WatchedObject(data.value)
+            for data in data_in_modules(cells=self._cells)
+            if _may_collect(data)
         }
 
     def collected(self) -> str:
         """Return the place of collected data, such as "fits.failed", or ""."""
-        changes = changes_since(self._start) if self._modules else []
-        if not self._has_loaded and any(change.is_loading for change in changes):
-            # A function that loads a model may also count its calls. From now on, it only counts.
-            self._has_loaded = True
+        changes = changes_since(self._start, self._cells, self._read) if self._modules else []
+        if any(change.is_loading for change in changes):
+            # The loop may also call a function that the load has called. From now on, its writes count.
             self._start = changed_states()
         places = [
             str(change.place)
@@ -46,6 +54,4 @@ def _may_collect(data: SharedData) -> bool:
     """The baseline shows the changes of most objects of the import. An array that is only overwritten is a buffer."""
     if (node := origins.nodes.get(id(data.value))) is not None and node.kind is not Kind.OPAQUE:
         return False
-    if type(data.value) is itertools.count or is_counted(data.name, data.functions):
-        return True
-    return isinstance(data.value, list | dict | set) and not data.is_cache
+    return type(data.value) is itertools.count or (collects(data.sources, data.name) and not data.is_cache)

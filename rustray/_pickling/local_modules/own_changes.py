@@ -1,35 +1,29 @@
 """Sorts the changes that code makes in the local modules of its worker. The driver does not see any of them.
 
 A *cache* may stay in the worker, because the driver would compute the same values: a memo, or a lazily loaded model.
-*Collected* data may not: a count, a list that grows, or ids that are handed out. Any other change is a setting, which
-an iteration may make for itself. Names and bytecode show the difference: see `writers`.
+*Collected* data may not: a count, a list that grows, results, or ids that are handed out. Any other change is a
+setting, which an iteration may make for itself. The source shows the difference: see `purposes`.
 """
 
 from __future__ import annotations
 
-import dis
-import functools
 import itertools
 import re
-from collections.abc import Collection, Mapping
-from types import CodeType, ModuleType
+from collections import defaultdict
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from types import ModuleType
 from typing import Any, NamedTuple
 
+from rustray._base.model.atoms import ATOMS
 from rustray._base.system.modules import LAZY_IMPORT
 from rustray._pickling import modules
-from rustray._pickling.global_names import code_names
 from rustray._pickling.local_modules import baseline
 from rustray._pickling.local_modules.edits import AttributeEdit, Edit, difference
+from rustray._pickling.local_modules.labels import Via
 from rustray._pickling.local_modules.nodes import Kind, ObjectNode, ObjectState, is_internal
+from rustray._pickling.local_modules.purposes import Purpose, Write, is_read_in, writes_in
 from rustray._pickling.local_modules.scopes import Path, Scope, scope_of
-from rustray._pickling.local_modules.writers import (
-    functions_around,
-    functions_in,
-    is_lazy,
-    may_change_in_place,
-    name_uses,
-    writers_of,
-)
+from rustray._pickling.local_modules.writers import may_change_in_place, sources_around
 
 CACHE_NAME = re.compile("cache|memo(?!ry)", re.IGNORECASE)
 States = Mapping[ObjectNode, ObjectState]
@@ -37,7 +31,7 @@ States = Mapping[ObjectNode, ObjectState]
 
 
 class OwnChange(NamedTuple):
-    """An edit of the object of a `node`. It `is_loading` if a lazy load has made it, or has happened meanwhile."""
+    """An edit of the object of a `node`. It `is_loading` if it may be a part of a lazy load that has happened."""
 
     node: ObjectNode
     place: Path
@@ -51,7 +45,8 @@ def whole_scope() -> Scope:
     return scope_of(frozenset(modules.recorded))
 
 
-def changes_since(start: States) -> list[OwnChange]:
+def changes_since(start: States, cells: Sequence[bytes] = (), read: Container[str] = ()) -> list[OwnChange]:
+    """`cells` are the sources of the notebook's functions, and `read` are the names in the body of a loop."""
     present = baseline.changed_states()
     edits = []
     for node in {**start, **present}:
@@ -64,8 +59,9 @@ def changes_since(start: States) -> list[OwnChange]:
             for edit in difference(node.value, before, now):
                 if not _is_of_python(node, edit, before):
                     edits.append((node, scope.place_of(edit), edit, before, now))
-    changed = {place.names[-1] for _node, place, *_rest in edits}
-    return [_sorted(*entry, changed=changed) for entry in edits]
+    changed = {name for _node, place, edit, *_rest in edits for name in _names_of(place, edit)}
+    sources = [*cells, *(local.source.text for local in modules.all_local())]
+    return [_sorted(*entry, changed=changed, sources=sources, read=read) for entry in edits]
 
 
 def _is_of_python(node: ObjectNode, edit: Edit, before: ObjectState) -> bool:
@@ -76,82 +72,75 @@ def _is_of_python(node: ObjectNode, edit: Edit, before: ObjectState) -> bool:
     return was_lazy or is_internal(edit.key) or issubclass(type(edit.value), ModuleType)
 
 
+def _names_of(place: Path, edit: Edit) -> list[str]:
+    """Return the names by which a source may write this place. Its fixed keys come first, because they say more."""
+    keys = [step.key for step in place.steps[-1:] if step.via is Via.KEY]
+    if not isinstance(edit, AttributeEdit):
+        keys.insert(0, edit.key)
+    return [*(repr(key) for key in keys if type(key) is str and key.isidentifier()), place.names[-1]]
+
+
 def _sorted(
-    node: ObjectNode, place: Path, edit: Edit, before: ObjectState, now: ObjectState, *, changed: set[str]
+    node: ObjectNode,
+    place: Path,
+    edit: Edit,
+    before: ObjectState,
+    now: ObjectState,
+    *,
+    changed: set[str],
+    sources: Sequence[bytes],
+    read: Container[str],
 ) -> OwnChange:
     name = place.names[-1]
-    functions = functions_around(edit, whole_scope(), with_constructors=True)
-    is_loading = is_loaded_lazily(name, functions, changed)
-    is_number = type(edit.value) in (int, float)
+    # Other modules are the second choice, because they may have the same name for something else.
+    choices = itertools.product([sources_around(edit, whole_scope()), sources], _names_of(place, edit))
+    writes = next(filter(None, itertools.starmap(writes_of, choices)), [])
+    purpose = max((write.purpose for write in writes), default=None)
+    is_item = not isinstance(edit, AttributeEdit)
     old_length = len(before.items or ())
-    collects = (is_number and is_counted(name, functions)) or (
-        isinstance(now.items, dict) and counts_its_keys(now.items, old_length)
-    )
-    is_library = not modules.is_local(type(node.value).__module__) and node.kind is Kind.OBJECT
-    if isinstance(edit, AttributeEdit):
-        is_hidden = is_library and not place.is_public
-        is_cache = bool(CACHE_NAME.search(name)) or is_hidden or (is_loading and not is_number)
+    is_resized = is_item and len(now.items or ()) != old_length
+    if purpose is None:  # the code has another name for the object, or a library has changed it
+        is_library = not modules.is_local(type(node.value).__module__) and node.kind is Kind.OBJECT
+        is_collected = is_resized and (place.is_public or isinstance(node.value, list | defaultdict))
+        is_cache = is_library and not (is_collected or place.is_public)
     else:
-        is_cache = looks_like_memo(name, node.value, functions) or (is_loading and not place.is_public)
-        has_grown = len(now.items or ()) > old_length and (place.is_public or isinstance(node.value, list))
-        collects |= has_grown and not is_cache
-    return OwnChange(node, place, edit, is_cache and not collects, collects and not is_loading, is_loading)
+        if purpose is Purpose.ENTRY and isinstance(node.value, dict) and not is_resized:
+            purpose = Purpose.SETTING  # as in `OPTIONS[name] = value`
+        is_result = purpose is Purpose.SETTING and not (
+            name in read or any(is_read_in(text, name) for text in sources)
+        )
+        is_collected, is_cache = is_result or purpose > Purpose.SETTING, purpose is Purpose.MEMO
+    is_named = any(map(CACHE_NAME.search, place.names)) and (is_item or type(edit.value) not in ATOMS)
+    is_cache |= is_named or is_loaded(writes, changed) or (is_item and "warn" in name.lower())
+    if isinstance(now.items, dict) and counts_its_keys(now.items, old_length):
+        is_collected, is_cache = True, False
+    is_loading = any(write.guards & changed for write in writes)
+    return OwnChange(node, place, edit, is_cache, is_collected and not is_cache, is_loading)
+
+
+def writes_of(sources: Iterable[bytes], name: str) -> list[Write]:
+    return [write for text in sources for write in writes_in(text, name)]
+
+
+def is_loaded(writes: Collection[Write], changed: Collection[str]) -> bool:
+    """Return whether all writes follow a test such as `if _model is None`, of a `changed` name."""
+    return bool(writes) and all(write.guards.intersection(changed) for write in writes)
+
+
+def collects(sources: Iterable[bytes], name: str) -> bool:
+    """Return whether code collects data inside an object, such as an array. A buffer and a lazy table do not count."""
+    writes = writes_of((text for text in sources if may_change_in_place(text, name)), name)
+    return any(write.purpose > Purpose.SETTING and not write.guards for write in writes)
 
 
 def written_opaque(scope: Scope) -> list[ObjectNode]:
-    """Return the counters, and the arrays in which a module counts. Only a hash shows their changes."""
-
-    def is_written(node: ObjectNode) -> bool:
-        name = scope.path_of(node).names[-1]
-        text = modules.recorded[node.module].source.text
-        return may_change_in_place(text, name) and is_counted(name, functions_in(text))
-
-    return [node for node in scope.opaque if type(node.value) is itertools.count or is_written(node)]
-
-
-def is_loaded_lazily(name: str, functions: Collection[CodeType], changed: Collection[str]) -> bool:
-    """Return whether a function writes this name after a test such as `if _model is None`, of a `changed` name."""
-    is_lazy_writer = any(is_lazy(code, functions) for code in writers_of(name, functions))
-    users = (code for code in functions if not code_names(code).isdisjoint(changed))
-    return is_lazy_writer and any(name_uses(code).tested.intersection(changed) for code in users)
-
-
-def looks_like_memo(name: str, container: object, functions: Collection[CodeType]) -> bool:
-    if CACHE_NAME.search(name):
-        return True
-    writers = writers_of(name, functions)
-    if not isinstance(container, dict) or is_counted(name, functions):
-        return False
-    return name.startswith(("_", "<")) or any(_looks_up(code, name) for code in writers)
-
-
-@functools.lru_cache(maxsize=1000)
-def _looks_up(code: CodeType, name: str) -> bool:
-    """Return whether a function has `key in name`, catches KeyError, or compares the result of `get` with None."""
-    steps = list(dis.get_instructions(code))
-    if "KeyError" in code.co_names or (
-        "get" in code.co_names and any("NONE" in step.opname for step in steps)
-    ):
-        return True
-    return any(
-        first.argval == name and second.opname == "CONTAINS_OP" for first, second in itertools.pairwise(steps)
-    )
-
-
-def is_counted(name: str, functions: Collection[CodeType]) -> bool:
-    return any(_counts(code, name) for code in writers_of(name, functions))
-
-
-@functools.lru_cache(maxsize=1000)
-def _counts(code: CodeType, name: str) -> bool:
-    """Return whether a function has `name += 1` or `name[key] += 1`, or begins with `name = name + 1`."""
-    uses = [
-        (first.opname, second.opname)
-        for first, second in itertools.pairwise(dis.get_instructions(code))
-        if second.argval == name and second.opname.endswith("_GLOBAL")
+    """Return the counters, and the arrays in which a module collects. Only a hash shows their changes."""
+    return [
+        node
+        for node in scope.opaque
+        if type(node.value) is itertools.count
+        or collects([modules.recorded[node.module].source.text], scope.path_of(node).names[-1])
     ]
-    is_added = bool(uses) and uses[0][1] == "LOAD_GLOBAL" and ("BINARY_OP", "STORE_GLOBAL") in uses
-    return is_added or name in name_uses(code).counted
 
 
 def counts_its_keys(table: Mapping[Any, object], old_length: int) -> bool:

@@ -81,18 +81,18 @@ def name_uses(code: CodeType) -> NameUses:
 
 
 @functools.lru_cache(maxsize=256)
-def functions_in(text: bytes, *, with_constructors: bool = False) -> list[CodeType]:
-    """Return the code of all functions in a source."""
+def functions_in(text: bytes) -> list[CodeType]:
+    """Return the code of all functions in a source, except constructors."""
     try:
         with warnings.catch_warnings(action="ignore"):  # the import has shown them
             module = compile(text, "<module>", "exec", dont_inherit=True)
     except SyntaxError:  # the file was edited before RustRay could read it
         return []
-    # A constructor usually writes to a new object.
+    # A constructor writes to a new object.
     return [
         code
         for code in with_inner(module)
-        if code.co_flags & inspect.CO_OPTIMIZED and (with_constructors or code.co_name != "__init__")
+        if code.co_flags & inspect.CO_OPTIMIZED and code.co_name != "__init__"
     ]
 
 
@@ -100,7 +100,7 @@ def functions_in(text: bytes, *, with_constructors: bool = False) -> list[CodeTy
 def may_change_in_place(text: bytes, name: str) -> bool:
     """Return False if no function of a source does. This saves compiling most modules of a large package."""
     methods = "|".join(CHANGING_METHODS)
-    pattern = re.compile(rf"(\[.*\] *\S*=[^=]|\.({methods})\(| *[-+|]=)".encode())
+    pattern = re.compile(rf"((\.\w+)?\[.*\]\S* *\S*=[^=]|(\[.*\])?\.({methods})\(| *[-+|]=)".encode())
     return any(pattern.match(rest) for rest in text.split(name.encode())[1:])
 
 
@@ -116,14 +116,14 @@ def methods_of(cls: type) -> list[CodeType]:
     return codes
 
 
-def functions_around(edit: Edit, scope: Scope, *, with_constructors: bool = False) -> list[CodeType]:
-    """Return the functions of the modules that define the edited object and its classes."""
+def sources_around(edit: Edit, scope: Scope) -> list[bytes]:
+    """Return the sources of the modules that define the edited object and its classes."""
     names = {scope.place_of(edit).module, *(cls.__module__ for cls in scope.classes_around(edit))}
-    return [
-        code
-        for local in filter(None, map(modules.find, names))
-        for code in functions_in(local.source.text, with_constructors=with_constructors)
-    ]
+    return [local.source.text for local in filter(None, map(modules.find, names))]
+
+
+def functions_around(edit: Edit, scope: Scope) -> list[CodeType]:
+    return [code for text in sources_around(edit, scope) for code in functions_in(text)]
 
 
 def writers_of(name: str, functions: Collection[CodeType]) -> list[CodeType]:

@@ -138,6 +138,45 @@ def configure(x):
     scale = x * 2
     buffer[:] = scale
     return float(buffer.sum())
+out, slots, best, pair, _results, groups = np.zeros(12), [None] * 12, -1.0, None, {}, {}
+found, last, cache_dir, _FACTORIALS, OPTIONS, answer = None, None, "a", [1], {"rate": 0}, 0
+STATE = {"rate": 0, "log": [], "model": None}
+def store(x): out[x] = x + 1
+def put(x): slots[x] = x
+def improve(x):
+    global best
+    if x > best: best = float(x)
+def rank(x):
+    global pair
+    if pair is None or x > pair[0]: pair = x, np.ones(2)
+def keep(x): _results[x] = np.ones(x)
+def group(x):
+    if x % 2 not in groups: groups[x % 2] = []
+    groups[x % 2].append(x)
+def search(x):
+    global found
+    if x > 3: found = x
+def result(): return found
+def remember(x):
+    global last
+    last = x
+def use(x):
+    global cache_dir
+    cache_dir = str(x)
+def log(x): STATE["log"].append(x)
+def tune(x):
+    if STATE["model"] is None: STATE["model"] = threading.Lock()
+    STATE["rate"] = x
+    return STATE["rate"]
+def factorial(n):
+    while len(_FACTORIALS) <= n: _FACTORIALS.append(_FACTORIALS[-1] * len(_FACTORIALS))
+    return _FACTORIALS[n]
+def option(x, name="rate"):
+    OPTIONS[name] = x
+    return dict(**OPTIONS)
+def solve(x):
+    global answer
+    answer = 2 * x
 """
 
 
@@ -159,6 +198,16 @@ def tools(notebook: Notebook, tmp_path_factory: pytest.TempPathFactory) -> None:
         ("", "Agent", "Agent._made"),
         ("", "encode", "_ids"),
         ("__import__('collecting').failed = []", "fail", "failed"),
+        ("", "store", "out"),
+        ("", "put", "slots"),
+        ("", "improve", "best"),
+        ("", "rank", "pair"),
+        ("", "keep", "_results"),
+        ("", "group", "groups"),
+        ("", "search", "found"),
+        ("", "remember", "last"),
+        ("", "log", "STATE['log']"),
+        ("import collecting\ndef solve(x): collecting.buffer[x % 2] = x + 1", "solve", "buffer"),
     ],
 )
 def test_a_loop_must_not_collect_in_a_module(
@@ -172,11 +221,37 @@ def test_a_loop_must_not_collect_in_a_module(
 
 
 @pytest.mark.usefixtures("tools")
-@pytest.mark.parametrize("function", ["square", "load", "predict", "configure"])
+@pytest.mark.parametrize(
+    "function", ["square", "load", "predict", "configure", "tune", "factorial", "option"]
+)
 def test_a_module_may_have_memos_models_and_settings(notebook: Notebook, function: str) -> None:
     run(notebook, f"%reset -f\nfrom collecting import {function}")
     values = f"[{function}(x) for x in range(12)]"
     assert run(notebook, f"%%remote --map\nout = {values}\nout") == run(notebook, values)
+
+
+@pytest.mark.usefixtures("tools")
+def test_the_body_may_read_what_a_function_has_left_in_its_module(notebook: Notebook) -> None:
+    run(notebook, "%reset -f\nimport collecting\nout = []")
+    loop = "for x in range(3):\n    collecting.solve(x)\n    out.append(collecting.answer)"
+    assert run(notebook, f"%%remote --map\n{loop}\nout") == "[0, 2, 4]"
+
+
+def test_the_changes_of_a_module_return_from_a_cell_that_loads_a_model(
+    notebook: Notebook, tmp_path: Path
+) -> None:
+    run(notebook, f"%reset -f\nimport sys\nsys.path.append({str(tmp_path)!r})")
+    calls = "predict, load, store, put, improve, rank, keep, group, search, use, square, factorial, log"
+    cell = f"for x in range(6):\n    for name in {calls.split(', ')}: getattr(lab, name)(x)"
+    shown = "out, slots, best, pair, _results, groups, found, cache_dir, squares, _FACTORIALS, STATE"
+    values = []
+    for module, magic in ("plain_lab", ""), ("remote_lab", "%%remote\n"):
+        (tmp_path / f"{module}.py").write_text(TOOLS)
+        run(notebook, f"__import__('importlib').invalidate_caches()\nimport {module} as lab")
+        run(notebook, magic + cell)
+        values.append(run(notebook, f"eval({shown!r}, vars(lab))"))
+    assert values[0] == values[1]
+    assert run(notebook, "lab._model, lab._models") == "(None, {})"
 
 
 @pytest.mark.parametrize(
