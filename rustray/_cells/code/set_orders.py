@@ -1,7 +1,7 @@
 """Finds the notebook's sets from which remote code builds a sequence.
 
 The order of a set depends on the hashes and the addresses of its process. The notebook may later label such a sequence
-in its own order, as with `zip(words, counts)`. So the worker compares the two orders: see `CellInput.reordered_set`.
+in its own order, as with `zip(words, counts)`. So the worker gets that order: see `ordered_sets`.
 """
 
 from __future__ import annotations
@@ -12,11 +12,10 @@ from types import FunctionType
 from typing import Any
 
 from rustray._cells.code.cell_source import CellCode
+from rustray._cells.variables.ordered_sets import PASSES_ITEMS, USES_POSITIONS, SetOrder, called
 from rustray._cells.variables.sharing import with_globals
-from rustray._pickling.definitions import definitions_of
+from rustray._pickling.definitions import Definition, definitions_of
 
-_PASSES_ITEMS = frozenset({"filter", "iter", "list", "map", "product", "tqdm", "tuple"})
-_USES_POSITIONS = frozenset({"enumerate", "fromiter", "join", "zip"})
 _IGNORES_ORDER = frozenset(
     {
         *("Counter", "all", "any", "dict", "difference", "frozenset", "fsum", "intersection", "isin", "len"),
@@ -26,14 +25,16 @@ _IGNORES_ORDER = frozenset(
 _APPENDS = frozenset({"append", "appendleft", "extend", "insert", "writerow"})
 
 
-def orders_in(code: CellCode, space: dict[str, Any]) -> dict[str, tuple[object, list[object]]]:
-    """Return each of these sets that may have another order in a worker, with its order here."""
+def orders_in(code: CellCode, space: dict[str, Any]) -> dict[str, SetOrder]:
+    """Return each of these sets that may have another order in a worker."""
     sets = {
         name for name, value in space.copy().items() if type(value) in (set, frozenset) and len(value) > 1
     }
     if not sets:
         return {}
-    names = set(_ordered_names(code.tree)).intersection(code.reads)
+    in_cell = set(_ordered_names(code.tree)).intersection(code.reads)
+    inner = (node for node in ast.walk(code.tree) if isinstance(node, Definition))
+    names = {name for node in inner for name in _ordered_names(node)} & in_cell
     trees: list[ast.AST] = [code.tree]
     parameters = {}
     for name, function in _functions(with_globals(code.reads, space).items(), space):
@@ -44,11 +45,13 @@ def orders_in(code: CellCode, space: dict[str, Any]) -> dict[str, tuple[object, 
             names |= ordered.difference(own, function.__code__.co_cellvars)
             parameters[name] = [part.arg in ordered for part in definition.args.args]
     for call in (node for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Call)):
-        for argument, is_ordered in zip(call.args, parameters.get(_called(call), ()), strict=False):
+        for argument, is_ordered in zip(call.args, parameters.get(called(call), ()), strict=False):
             if is_ordered and isinstance(argument, ast.Name):
                 names.add(argument.id)
     return {
-        name: (space[name], list(space[name])) for name in sorted(names & sets) if _may_differ(space[name])
+        name: SetOrder(members, list(members), list(map(hash, members)), is_in_function=name in names)
+        for name in sorted((in_cell | names) & sets)
+        if _may_differ(members := space[name])
     }
 
 
@@ -68,22 +71,18 @@ def _may_differ(members: Iterable[object]) -> bool:
     return not {int, float}.issuperset(map(type, order)) or order != list(set(order))
 
 
-def _called(call: ast.Call) -> str:
-    return str(getattr(call.func, "id", None) or getattr(call.func, "attr", "?"))
-
-
 def _ordered_names(node: ast.AST, is_kept: bool = True) -> Iterator[str]:
     """Yield the variables whose order gives positions. `is_kept` says whether the order of the node's value counts."""
     iterated: list[ast.expr] = []
     children = list(ast.iter_child_nodes(node))
     keeps = True
     match node:
-        case ast.Call(args=arguments) if _called(node) in _USES_POSITIONS:
+        case ast.Call(args=arguments) if called(node) in USES_POSITIONS:
             iterated = arguments
-        case ast.Call(args=arguments) if _called(node) in _PASSES_ITEMS:
+        case ast.Call(args=arguments) if called(node) in PASSES_ITEMS:
             iterated, keeps = arguments if is_kept else [], is_kept
         case ast.Call():
-            keeps = _called(node) not in _IGNORES_ORDER
+            keeps = called(node) not in _IGNORES_ORDER
         case ast.ListComp(generators=parts) | ast.GeneratorExp(generators=parts) if is_kept:
             iterated = [part.iter for part in parts]
         case ast.List(items) | ast.Tuple(items) if is_kept:

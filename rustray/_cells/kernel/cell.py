@@ -52,7 +52,7 @@ class Cell(NamedTuple):
             # Version 0.10 has also saved runs of `--map 'x in xs'`, whose rows have no writes.
             values["-o"] = cell.wanted, "with writes"
         if orders := cell.variables.get(SET_ORDERS):
-            values[SET_ORDERS + IF_ANY] = [order for _members, order in orders.values()]
+            values[SET_ORDERS + IF_ANY] = [entry.order for entry in orders.values()]
         is_cached = cell.rules and cell.rules.cache
         if is_cached:
             # A background cell returns neither settings nor random states, so its results cannot replace the others.

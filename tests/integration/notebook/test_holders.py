@@ -59,7 +59,7 @@ def test_a_cell_finds_the_items_of_a_long_list(notebook: Notebook) -> None:
 
 def test_a_cell_reports_the_copy_of_one_of_several_equal_members(notebook: Notebook) -> None:
     value_of(notebook, SETUP.format("sim", "holder") + "twins = {Sim(0), Sim(0)}")
-    shown = notebook.run("%%remote\nchosen = twins.copy()")
+    shown = notebook.run("%%remote\nchosen = [next(iter(twins))]")
     assert "`chosen` and `twins` shared an object" in shown.text["stderr"]
 
 

@@ -32,6 +32,24 @@ def test_a_list_in_the_order_of_a_set_is_refused(notebook: Notebook, magic: str)
     assert run(notebook, f"{magic}\nout = [total(k) for k in (1, 2)]\nout") == "[90, 180]"
 
 
+@pytest.mark.parametrize("members", ["map(str, range(50))", "map(Agent, range(50))"])
+def test_the_lines_of_a_cell_read_a_set_in_the_order_of_the_notebook(
+    notebook: Notebook, members: str
+) -> None:
+    run(notebook, f"class Agent:\n    def __init__(self, n): self.n = n\nS = set({members})")
+    values = "list(S), next(iter(S)), [(x,) for x in S], [*S], list({x: 1 for x in S}), dict(enumerate(S))"
+    assert run(notebook, f"%%remote\nout = {values}\nlen(out)") == "6"
+    assert run(notebook, f"out == ({values})") == "True"
+    assert "sorted(S)" in error_of(notebook, "%%remote\nS.add(1)\nout = list(S)")
+    assert run(notebook, "%%remote\nwhile S: S.remove(next(iter(S)))\nS") == "set()"
+
+
+def test_the_refusal_of_a_set_does_not_depend_on_chance(notebook: Notebook) -> None:
+    for n in range(8):
+        run(notebook, f"pair = {{'a{n}', 'b{n}'}}")
+        assert "sorted(pair)" in error_of(notebook, "%%remote\ndef listed(): return list(pair)")
+
+
 def test_a_set_with_the_same_order_is_allowed(notebook: Notebook) -> None:
     run(notebook, "pairs = {(1, 2), (3, 4)}\ndef firsts(k): return [k * a for a, _b in pairs]")
     assert run(notebook, "%%remote --map\nout = [firsts(k) for k in (1, 2)]\nout[0] == firsts(1)") == "True"
@@ -39,6 +57,7 @@ def test_a_set_with_the_same_order_is_allowed(notebook: Notebook) -> None:
 
 TABLE = "df = pd.DataFrame({'a': [1, None]}); tables = {'t': df}"
 ROWS = "rows = [{'n': n} for n in range(10_000)]; "
+RECORDS = "import numpy as np; x = np.zeros(3, [('a', 'f8'), ('b', 'i4')]); "
 COUNTER = """
 class Run:
     _count, _model, names = 0, None, []
@@ -71,6 +90,14 @@ CHANGES = {
         "one, one is rows[5]",
     ),
     "a holder of a large list": ("", ROWS + "held = [rows]", "rows.reverse()", "held[0][0]"),
+    "a record and its array": ("", RECORDS + "r = x[1]", "r['b'] = 4\nx['a'] += x['b']", "x, r"),
+    "a new record": ("", RECORDS, "r = x[1]", "r.__setitem__('b', 4), x"),
+    "a record array": (
+        "",
+        RECORDS + "v = x.view(np.recarray); r = v[1]",
+        "r.b = 4\nv.a += x['b']",
+        "x, v, r",
+    ),
     "a frozen defaultdict": ("", "held = [d := defaultdict(int)]", "d.default_factory = None", "held"),
 }
 
@@ -96,6 +123,11 @@ def test_a_holder_of_an_object_that_cannot_change_in_place_gets_an_error(noteboo
     error = error_of(notebook, "%%remote\nfirst = next(items)")
     assert "`items` could not be changed in place, so `Job` did not get the change" in error
     assert run(notebook, "first, list(items)") == "(1, [2, 3])"
+
+
+def test_writes_to_a_record_and_to_a_field_without_their_array_are_an_error(notebook: Notebook) -> None:
+    run(notebook, f"%reset -f\n{RECORDS}a, r = x['a'], x[1]")
+    assert "another view of that memory" in error_of(notebook, "%%remote\na += 1\nr['b'] = 4")
 
 
 def test_a_second_background_cell_never_overwrites_the_object_of_the_first(notebook: Notebook) -> None:
