@@ -28,16 +28,10 @@ from rustray._pickling.columns import LONG_ITEMS, Column, is_column, reduce_colu
 from rustray._pickling.hashing import fast_hash
 from rustray._pickling.hooks import collecting, is_bare_array, writable_map
 from rustray._pickling.identities import Identities
+from rustray._pickling.layouts import layout_of
 from rustray._pickling.local_modules import baseline, memory_maps, origins
 from rustray._pickling.local_modules.imports import imports_for
-from rustray._pickling.local_modules.nodes import (
-    UNCHANGING,
-    UNKNOWN,
-    Kind,
-    is_internal,
-    layout_of,
-    read_state,
-)
+from rustray._pickling.local_modules.nodes import UNCHANGING, UNKNOWN, Kind, is_internal, read_state
 from rustray._pickling.local_modules.reach import MAX_FUNCTIONS
 from rustray._pickling.local_modules.scopes import Scope
 from rustray._pickling.pickler import DigestPickler, remember_reducer

@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 from rustray._integrations import pickles_like
 from rustray._pickling.bindings import is_code
 from rustray._pickling.changes import is_large_container
+from rustray._pickling.layouts import dict_of
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.layers import ReferenceUnpickler
-from rustray._pickling.local_modules.nodes import dict_of
 from rustray._pickling.setup_values import reduce_setup_value
 
 CHANGING_NAMES = "changing variables"

@@ -42,9 +42,10 @@ from rustray._pickling.bindings import ABSENT, Bindings, is_code, namespace_of
 from rustray._pickling.class_states import GENERATED
 from rustray._pickling.classes import is_pickled_by_value, state_of
 from rustray._pickling.global_names import Import, global_names, resolve_imports
+from rustray._pickling.layouts import dict_of
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.imports import imports_for
-from rustray._pickling.local_modules.nodes import dict_of, is_internal
+from rustray._pickling.local_modules.nodes import is_internal
 from rustray._pickling.modules import DISPATCHER, is_local
 from rustray._pickling.pickler import reduce_dispatcher
 from rustray.stable import hashed_name

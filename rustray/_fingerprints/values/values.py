@@ -51,9 +51,9 @@ from rustray._integrations import class_name
 from rustray._integrations.registry import integration
 from rustray._pickling.annotations import random_identity
 from rustray._pickling.hooks import collecting
+from rustray._pickling.layouts import dict_of, layout_of
 from rustray._pickling.library_objects import own_reduction, reduce_callable
 from rustray._pickling.local_modules import memory_maps
-from rustray._pickling.local_modules.nodes import dict_of, layout_of
 from rustray._pickling.markers import reduce_marker
 from rustray._pickling.pickler import PER_WORKER, ByValuePickler, dispatch_table
 from rustray.stable import hashed_name

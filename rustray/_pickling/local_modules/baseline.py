@@ -22,6 +22,7 @@ from rustray._integrations import host
 from rustray._integrations.functools import MEMOISED, report_clearing
 from rustray._pickling import modules
 from rustray._pickling.identities import Identities
+from rustray._pickling.layouts import dict_of, layout_of
 from rustray._pickling.local_modules.contents import is_plain_data, read_contents
 from rustray._pickling.local_modules.edits import is_identical, merged
 from rustray._pickling.local_modules.large_data import (
@@ -36,9 +37,7 @@ from rustray._pickling.local_modules.nodes import (
     Kind,
     ObjectNode,
     ObjectState,
-    dict_of,
     kind_of,
-    layout_of,
     read_state,
 )
 from rustray._pickling.local_modules.origins import belongs_to_library, nodes

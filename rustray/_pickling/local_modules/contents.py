@@ -11,9 +11,9 @@ from rustray._base.system.memory import without_garbage_collection
 from rustray._integrations import class_name
 from rustray._pickling.hashing import Hash, fast_hash
 from rustray._pickling.hooks import collecting
+from rustray._pickling.layouts import layout_of
 from rustray._pickling.local_modules import memory_maps
 from rustray._pickling.local_modules.labels import describe_leaf
-from rustray._pickling.local_modules.nodes import layout_of
 from rustray._pickling.pickler import PER_WORKER, DigestPickler
 from rustray._pickling.random_generators import GeneratorSearch
 

@@ -13,7 +13,8 @@ from dataclasses import dataclass
 from types import CellType, FunctionType
 from typing import Any
 
-from rustray._pickling.local_modules.nodes import UNKNOWN, ObjectState, dict_of, layout_of
+from rustray._pickling.layouts import delete_attribute, layout_of, replace_items, set_attribute
+from rustray._pickling.local_modules.nodes import UNKNOWN, ObjectState
 
 MAX_SINGLE_ITEMS = 100
 """A dict with more changed items gets one `ReplaceItems` instead of an edit for each item."""
@@ -37,10 +38,8 @@ class SetAttribute:
             setattr(self.owner, self.key, self.value)
         elif self.key == "__class__":
             vars(object)["__class__"].__set__(self.owner, self.value)
-        elif (slot := layout_of(cls).slots.get(self.key)) is not None:
-            slot.__set__(self.owner, self.value)
         else:
-            dict.__setitem__(dict_of(self.owner), self.key, self.value)
+            set_attribute(self.owner, self.key, self.value)
 
 
 @dataclass(slots=True, eq=False)
@@ -56,10 +55,8 @@ class DeleteAttribute:
                 type.__delattr__(self.owner, self.key)
             elif cls is FunctionType or cls is CellType:
                 delattr(self.owner, self.key)
-            elif (slot := layout_of(cls).slots.get(self.key)) is not None:
-                slot.__delete__(self.owner)
             else:
-                dict.pop(dict_of(self.owner), self.key, None)
+                delete_attribute(self.owner, self.key)
 
 
 @dataclass(slots=True, eq=False)
@@ -92,15 +89,10 @@ class ReplaceItems:
     key = None
 
     def apply(self) -> None:
-        container = layout_of(type(self.owner)).container
-        container.clear(self.owner)
-        if container is dict or container is set:
-            container.update(self.owner, self.value)
-        elif issubclass(container, dict):
-            for key, value in self.value.items():
-                container.__setitem__(self.owner, key, value)
+        if isinstance(self.value, dict):
+            replace_items(self.owner, self.value, self.value.values())
         else:
-            container.extend(self.owner, self.value)
+            replace_items(self.owner, None, self.value)
 
 
 Edit = SetAttribute | DeleteAttribute | SetItem | DeleteItem | ReplaceItems

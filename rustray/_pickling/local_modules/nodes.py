@@ -9,7 +9,6 @@ import functools
 import gc
 import io
 import sys
-from collections import OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from types import (
@@ -22,9 +21,8 @@ from types import (
     MemberDescriptorType,
     MethodType,
     ModuleType,
-    SimpleNamespace,
 )
-from typing import Any, Generic, NamedTuple
+from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system.modules import LAZY_IMPORT, lazy_import_of
@@ -32,6 +30,7 @@ from rustray._integrations import class_name
 from rustray._integrations.cloudpickle import is_importable
 from rustray._integrations.ctypes import LIBRARY_ADDRESS
 from rustray._pickling import modules
+from rustray._pickling.layouts import READABLE_BASES, attributes_of, dict_of, items_of, layout_of
 
 UNCHANGING = frozenset(
     {
@@ -43,9 +42,6 @@ UNCHANGING = frozenset(
 """The pickles of these values never change. The list only saves the time of hashing them."""
 FUNCTION_SLOTS = "__code__", "__defaults__", "__kwdefaults__"
 
-_CONTAINERS = OrderedDict, dict, list, set, deque, tuple, frozenset
-_READABLE_BASES = frozenset({*_CONTAINERS, *ATOMS, object, defaultdict, SimpleNamespace, Generic})
-_PICKLE_METHODS = "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"
 _LEAVES = ATOMS | {CodeType, GetSetDescriptorType, MemberDescriptorType, type(str.join), type(int.__add__)}
 _COMPILED_CLASS = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 _RECORD_NAMES = frozenset({"_abc_impl", "_sa_class_manager"})
@@ -160,76 +156,6 @@ def is_internal(name: str) -> bool:
 # -- kinds ---------------------------------------------------------------------------------------------------
 
 
-class InstanceLayout(NamedTuple):
-    """Where the instances of a class keep their state.
-
-    Attributes
-    ----------
-    container
-        The built-in container from which the class inherits, or None.
-    slots, dict_descriptor
-        The descriptors of the slots and of `__dict__`. They give access without running the class's `__getattribute__`.
-    is_readable
-        Whether these hold all of the state. This is False if compiled code keeps a part of it.
-    has_own_pickle
-        Whether the class defines a method such as `__reduce__` or `__getstate__`.
-    is_local
-        Whether a local module defines the class.
-    """
-
-    container: Any
-    slots: dict[str, MemberDescriptorType]
-    dict_descriptor: Any
-    is_readable: bool
-    has_own_pickle: bool
-    is_local: bool
-
-
-_layouts: dict[int, tuple[type, InstanceLayout]] = {}
-"""The known layouts, by the id of the class. The class is not the key, because a metaclass may define `__eq__`."""
-
-
-def layout_of(cls: type) -> InstanceLayout:
-    if id(cls) not in _layouts:
-        _layouts[id(cls)] = cls, _read_layout(cls)
-    return _layouts[id(cls)][1]
-
-
-def _read_layout(cls: type) -> InstanceLayout:
-    bases = [base for base in cls.__mro__ if type(base) is not type or base not in _READABLE_BASES]
-    slots: dict[str, MemberDescriptorType] = {}
-    for base in reversed(bases):
-        if "__slots__" in vars(base):
-            slots |= {name: slot for name, slot in vars(base).items() if type(slot) is MemberDescriptorType}
-    if issubclass(cls, defaultdict):
-        slots["default_factory"] = vars(defaultdict)["default_factory"]
-    descriptors = (vars(base).get("__dict__") for base in cls.__mro__)
-    is_compiled = any(
-        base.__flags__ & _COMPILED_CLASS or type(vars(base).get("__new__")) is BuiltinFunctionType
-        for base in bases
-    )
-    return InstanceLayout(
-        container=next((base for base in _CONTAINERS if issubclass(cls, base)), None),
-        slots=slots,
-        dict_descriptor=next(
-            (entry for entry in descriptors if type(entry) in (GetSetDescriptorType, MemberDescriptorType)),
-            None,
-        ),
-        is_readable=not is_compiled,
-        is_local=modules.is_local(cls.__module__),
-        has_own_pickle=any(name in vars(base) for base in bases for name in _PICKLE_METHODS),
-    )
-
-
-def dict_of(value: object) -> dict[str, Any]:
-    """Return the `__dict__` of an instance, or an empty dict."""
-    descriptor = layout_of(type(value)).dict_descriptor
-    with contextlib.suppress(Exception):  # the descriptor of a compiled proxy may do anything
-        if descriptor is not None and isinstance(attributes := descriptor.__get__(value), dict):
-            return attributes
-    return {}
-
-
 def kind_of(value: Any) -> Kind | None:
     """Return the kind of an object, or None if it needs no node, as for a number or a library's function."""
     cls = type(value)
@@ -316,16 +242,13 @@ def read_state(value: Any, kind: Kind) -> ObjectState:
             return ObjectState({name: getattr(value, name) for name in _FIXED_PARTS[type(value)]})
         case Kind.HANDLE:
             public = {name: part for name, part in dict_of(value).copy().items() if name[:1] != "_"}
-            return ObjectState({name: part for name, part in public.items() if type(part) in _READABLE_BASES})
+            return ObjectState({name: part for name, part in public.items() if type(part) in READABLE_BASES})
     return ObjectState({})
 
 
 def _read_object(value: Any) -> ObjectState:
     layout = layout_of(type(value))
-    attributes = dict(dict.items(dict_of(value))) if layout.dict_descriptor else {}
-    for name, slot in layout.slots.items():
-        with contextlib.suppress(AttributeError):  # the slot is empty
-            attributes[name] = slot.__get__(value)
+    attributes = attributes_of(value)
     if type(type(value).__hash__) is FunctionType:
         attributes = {
             name: part for name, part in attributes.items() if not _is_cached_hash(value, name, part)
@@ -336,11 +259,10 @@ def _read_object(value: Any) -> ObjectState:
         attributes["__class__"] = type(value)
     if layout.container is None:
         return ObjectState(attributes)
-    if layout.container is OrderedDict:
-        return ObjectState(attributes, {key: dict.get(value, key) for key in list(OrderedDict.keys(value))})
-    if layout.container is dict:
-        return ObjectState(attributes, value.copy() if type(value) is dict else dict(list(dict.items(value))))
-    return ObjectState(attributes, list(layout.container.__iter__(value)))
+    if type(value) is dict:
+        return ObjectState(attributes, value.copy())
+    keys, items = items_of(value)
+    return ObjectState(attributes, items if keys is None else dict(zip(keys, items, strict=False)))
 
 
 def _is_cached_hash(owner: object, name: str, part: object) -> bool:

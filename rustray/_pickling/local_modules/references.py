@@ -17,20 +17,13 @@ from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling import modules
 from rustray._pickling.hashing import portable_hash
 from rustray._pickling.hooks import noted_code
+from rustray._pickling.layouts import dict_of, layout_of
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.contents import read_contents
 from rustray._pickling.local_modules.edits import SetAttribute
 from rustray._pickling.local_modules.imports import imports_for
 from rustray._pickling.local_modules.labels import describe_leaf, label_of
-from rustray._pickling.local_modules.nodes import (
-    CODE_KINDS,
-    UNKNOWN,
-    Kind,
-    ObjectNode,
-    dict_of,
-    layout_of,
-    read_state,
-)
+from rustray._pickling.local_modules.nodes import CODE_KINDS, UNKNOWN, Kind, ObjectNode, read_state
 from rustray._pickling.local_modules.scopes import Path, Scope
 from rustray.stable import stable_name
 

@@ -15,10 +15,10 @@ from rustray._base.model.atoms import ATOMS
 from rustray._integrations import NotSendable, class_name
 from rustray._pickling.global_names import code_names
 from rustray._pickling.hooks import collecting
+from rustray._pickling.layouts import layout_of
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.edits import Edit, ReplaceItems, SetAttribute
 from rustray._pickling.local_modules.labels import describe_leaf
-from rustray._pickling.local_modules.nodes import layout_of
 from rustray._pickling.local_modules.reach import Reach
 from rustray._pickling.local_modules.scopes import Path, Scope, ScopeChanges
 from rustray._pickling.local_modules.writers import (
