@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from tests.integration.notebook.test_resumed_loops import value_of
@@ -72,3 +74,16 @@ def test_a_cell_returns_a_changed_cached_property_but_not_a_filled_one(notebook:
     assert value_of(notebook, "study is first")
     notebook.run("%%remote\nrecord()")
     assert value_of(notebook, "study.results") == {"a": 1}
+
+
+@pytest.mark.parametrize("name", HOLDERS)
+def test_each_holder_in_a_local_module_is_equal_or_refused(
+    notebook: Notebook, name: str, tmp_path: Path
+) -> None:
+    module = f"holder_{name}"
+    (tmp_path / f"{module}.py").write_text(SETUP.format(*HOLDERS[name]))
+    value_of(notebook, f"%reset -f\nimport sys\nsys.path.append({str(tmp_path)!r})\nimport {module} as lab")
+    shown = notebook.run("%%remote --map\nsteps = [lab.advance(k) for k in range(3)]")
+    assert f"The loop has changed `{module}." in shown.text["stderr"]
+    assert not notebook.run("%%remote\nlab.advance(0)").error
+    assert value_of(notebook, "lab.held(lab.outside).k") == 1

@@ -47,7 +47,7 @@ def test_the_lines_of_a_cell_read_a_set_in_the_order_of_the_notebook(
 def test_the_refusal_of_a_set_does_not_depend_on_chance(notebook: Notebook) -> None:
     for n in range(8):
         run(notebook, f"pair = {{'a{n}', 'b{n}'}}")
-        assert "sorted(pair)" in error_of(notebook, "%%remote\ndef listed(): return list(pair)")
+        assert "sorted(pair)" in error_of(notebook, "%%remote\ndef listed(): return list(pair)\nlisted()")
 
 
 def test_a_set_with_the_same_order_is_allowed(notebook: Notebook) -> None:
