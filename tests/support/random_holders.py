@@ -16,8 +16,9 @@ from types import ModuleType
 from typing import Any
 
 MODULE = """
-import itertools
+import itertools, threading
 import numpy as np
+OUT, BEST, GROUPS, _results, _model, _sums = np.zeros(10), 0, {}, {}, None, [0]
 RATE, CALLS, FAILED, TABLE, HISTOGRAM, _squares = 1, 0, [], {"rows": [0]}, np.zeros(3), {}
 class Ticket:
     numbers = itertools.count()
@@ -36,6 +37,25 @@ def tally(x):
 def square(x):
     if x not in _squares: _squares[x] = x * x
     return _squares[x] * RATE
+def store(x):
+    OUT[x] = x + RATE
+    return x
+def improve(x):
+    global BEST
+    if x > BEST: BEST = x
+    return BEST
+def group(x):
+    if x % 2 not in GROUPS: GROUPS[x % 2] = []
+    GROUPS[x % 2].append(x)
+    return x
+def predict(x):
+    global _model
+    if _model is None: _model = threading.Lock()
+    _results[x] = x * RATE
+    return x
+def triangle(x):
+    while len(_sums) <= x: _sums.append(_sums[-1] + len(_sums))
+    return _sums[x]
 """
 START = """
 import os, numpy as np, pandas as pd
@@ -51,13 +71,15 @@ d, e = {"k": [0]}, defaultdict(list)
 p, q = Box([4]), Box(a)
 x, y = np.arange(12.0).reshape(3, 4), np.ones((3, 4))
 s, t = pd.DataFrame({"u": [1.0, 2.0]}), pd.DataFrame({"u": [3.0, 4.0]})
+z = np.zeros(3, [("a", float), ("b", int)])
+record = z[0]
 rows = [{"n": n} for n in range(SIZE)]
 v, w, add, keep, row, total = x[0], np.zeros(4), [].append, [], {}, 0
 """
 SHOWN = (
     "a, b, d, e, p, q, x, y, s, t, rows, v, w, add, keep, row, total, Box._made, Box.names, Box.unit, "
     "lab.RATE, lab.CALLS, lab.FAILED, lab.TABLE, lab.HISTOGRAM, repr(lab.Ticket.numbers), lab.Ticket.price, "
-    "os.environ.get('HOLDERS')"
+    "lab.OUT, lab.BEST, lab.GROUPS, lab._results, z, record.tolist(), os.environ.get('HOLDERS')"
 )
 KINDS = {"L": "ab", "D": "de", "B": "pq", "A": "xy", "T": "st", "V": "vw", "any": "abdepqxystvw"}
 HOLDS = (
@@ -93,8 +115,12 @@ CHANGES = (
     *("rows.reverse()", "row['m'] = {n}", "keep.reverse()", "Box.unit = {n}", "Box.names.append({n})"),
     *("lab.RATE = {n}", "lab.TABLE['rows'].append({n})", "lab.TABLE[{n}] = 0", "lab.Ticket.price = {n}"),
     *("lab.HISTOGRAM[0] = {n}", "lab.FAILED.clear()", "os.environ['HOLDERS'] = '{n}'"),
+    *("record['b'] += {n}", "z['a'] += z['b'] + {n}", "record = z[{n} % 3]"),
 )
-CALLS = "lab.cost({n})", "lab.check({n})", "lab.tally({n})", "lab.square({n})", "lab.number()"
+CALLS = (
+    *("lab.cost({n})", "lab.check({n})", "lab.tally({n})", "lab.square({n})", "lab.number()"),
+    *("lab.store({n})", "lab.improve({n})", "lab.group({n})", "lab.predict({n})", "lab.triangle({n})"),
+)
 READS = "{A}.sum()", "{V}.sum()", "len({L})", "{T}.u.sum()", "len(lab.FAILED)", "Box._made", "rows[1]['n']"
 
 
