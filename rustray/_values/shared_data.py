@@ -16,10 +16,9 @@ from typing import Any, NamedTuple
 from rustray._integrations.cloudpickle import by_identity, identity_of
 from rustray._pickling import copies, modules
 from rustray._pickling.local_modules.nodes import is_internal
-from rustray._pickling.local_modules.own_changes import CACHE_NAME, writes_of
+from rustray._pickling.local_modules.own_changes import CACHE_NAME, writes_inside, writes_of
 from rustray._pickling.local_modules.purposes import Purpose
 from rustray._pickling.local_modules.writers import (
-    may_change_in_place,
     methods_of,
 )
 from rustray._values.inventory import Role, role_of
@@ -90,8 +89,7 @@ def data_in_modules(names: Collection[str] = (), cells: Collection[bytes] = ()) 
         ]
         for owner in local.module, *classes:
             for name, value in _data_in(owner):
-                is_written = any(may_change_in_place(text, name) for text in sources)
-                if is_written or name in names or type(value) is itertools.count:
+                if writes_inside(sources, name) or name in names or type(value) is itertools.count:
                     yield SharedData(owner, name, value, sources)
 
 

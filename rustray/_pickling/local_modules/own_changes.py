@@ -127,10 +127,13 @@ def is_loaded(writes: Collection[Write], changed: Collection[str]) -> bool:
     return bool(writes) and all(write.guards.intersection(changed) for write in writes)
 
 
+def writes_inside(sources: Iterable[bytes], name: str) -> list[Write]:
+    return writes_of((text for text in sources if may_change_in_place(text, name)), name)
+
+
 def collects(sources: Iterable[bytes], name: str) -> bool:
     """Return whether code collects data inside an object, such as an array. A buffer and a lazy table do not count."""
-    writes = writes_of((text for text in sources if may_change_in_place(text, name)), name)
-    return any(write.purpose > Purpose.SETTING and not write.guards for write in writes)
+    return any(write.purpose > Purpose.SETTING and not write.guards for write in writes_inside(sources, name))
 
 
 def written_opaque(scope: Scope) -> list[ObjectNode]:

@@ -66,16 +66,17 @@ class _Change(NamedTuple):
 
 @functools.lru_cache(maxsize=20_000)
 def writes_in(text: bytes, name: str) -> list[Write]:
-    """Return the writes of a name. A removal is none, because a cache has removals too."""
-    writes = []
+    """Return the writes of a name. A cache has removals too, so they count only without other writes."""
+    writes: list[Write] = []
+    removals: list[Write] = []
     for function in _users(text, name):
         changes = [change for change in _changes(function) if name in change.names]
         is_reset = bool(changes) and _resets(changes[0], function, name)
-        for change in changes:
-            if not (_REMOVES.match(ast.unparse(change.node)) or (is_reset and function.name == "__init__")):
-                purpose = Purpose.SETTING if is_reset else _purpose(change, function, name, text)
-                writes.append(Write(purpose, _guards(change, function, text)))
-    return writes
+        for change in () if is_reset and function.name == "__init__" else changes:
+            purpose = Purpose.SETTING if is_reset else _purpose(change, function, name, text)
+            group = removals if _REMOVES.match(ast.unparse(change.node)) else writes
+            group.append(Write(purpose, _guards(change, function, text)))
+    return writes or removals
 
 
 def is_read_in(text: bytes, name: str) -> bool:
@@ -269,10 +270,7 @@ def _change(node: ast.stmt | ast.Call, part: Any) -> _Change:
     change = _Change(node, [], set(), [])
     is_inside = False
     while part:
-        outer, key = _entry(part) or (
-            getattr(part, "value", None) if isinstance(part, ast.Attribute) else None,
-            None,
-        )
+        outer, key = _entry(part) or (part.value if isinstance(part, ast.Attribute) else None, None)
         named = key if isinstance(key, ast.Constant) else part
         change.parts.append(named)
         if key and _varies(key):

@@ -56,6 +56,7 @@ BODIES = {
         "global T\nlast, T = T, k",
         "global T\nif k == 0: T = 0\nT += k",
         "T.append(k)",
+        "return T.pop()",
         "if k not in T: T.append(k)\nreturn T[k]",
         "if len(T) < 9: T.append(k)\nreturn T[k]",
         "if k not in T: T.add(k)",
@@ -77,10 +78,8 @@ def test_the_purpose_of_a_write(body: str, purpose: Purpose) -> None:
     assert max(write.purpose for write in writes(body)) is purpose
 
 
-@pytest.mark.parametrize(
-    "body", ["T = []\nT.append(k)", "T.size = 1", "T.pop(k)", "global T\nT = None", "g(T[k])"]
-)
-def test_local_variables_parts_removals_and_reads_are_no_writes(body: str) -> None:
+@pytest.mark.parametrize("body", ["T = []\nT.append(k)", "T.size = 1", "g(T[k])"])
+def test_local_variables_parts_and_reads_are_no_writes(body: str) -> None:
     assert not writes(body, "class A:\n    def __init__(self): self.T = {}")
 
 
