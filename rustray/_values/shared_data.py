@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator
 from types import CodeType
 from typing import Any, NamedTuple
 
+from rustray._integrations.array_copies import is_closed_array
 from rustray._integrations.cloudpickle import by_identity, identity_of
 from rustray._pickling import copies, modules
 from rustray._pickling.local_modules.nodes import is_internal
@@ -89,7 +90,13 @@ def data_in_modules(names: Collection[str] = (), cells: Collection[bytes] = ()) 
         ]
         for owner in local.module, *classes:
             for name, value in _data_in(owner):
-                if writes_inside(sources, name) or name in names or type(value) is itertools.count:
+                # Code often writes to an array under another name: through a view, or in a library.
+                if (
+                    is_closed_array(type(value))
+                    or writes_inside(sources, name)
+                    or name in names
+                    or type(value) is itertools.count
+                ):
                     yield SharedData(owner, name, value, sources)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Collection, Mapping
 from types import CodeType, FunctionType
 
@@ -11,7 +10,8 @@ from rustray._pickling.global_names import code_names
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.baseline import changed_states
 from rustray._pickling.local_modules.nodes import Kind
-from rustray._pickling.local_modules.own_changes import changes_since, collects
+from rustray._pickling.local_modules.own_changes import changes_since, writes_of
+from rustray._pickling.local_modules.purposes import Purpose
 from rustray._values.shared_data import SharedData, cells_of, data_in_modules
 from rustray._values.watch import WatchedObject
 
@@ -29,11 +29,11 @@ class ModuleGuard:
         self._cells = cells_of(function.__code__ for function in functions if function.__globals__ is space)
         self._read = code_names(body)
         self._start = changed_states()
-        self._data = {
-            data.label: WatchedObject(data.value)
+        self._data = [
+            (data, WatchedObject(data.value))
             for data in data_in_modules(cells=self._cells)
             if _may_collect(data)
-        }
+        ]
 
     def collected(self) -> str:
         """Return the place of collected data, such as "fits.failed", or ""."""
@@ -46,7 +46,11 @@ class ModuleGuard:
             for change in changes
             if change.is_collected and change.place.module in self._modules
         ]
-        places += [label for label, state in self._data.items() if state.has_changed()]
+        for data, state in self._data:
+            if state.has_changed():
+                places.append(data.label)
+                for layer in filter(None, (copy.layer for copy in copies.active_copies())):
+                    layer.spoiled.add(getattr(data.owner, "__module__", data.owner.__name__))
         return next((place for place in places if not place.startswith(self._private)), "")
 
 
@@ -54,4 +58,5 @@ def _may_collect(data: SharedData) -> bool:
     """The baseline shows the changes of most objects of the import. An array that is only overwritten is a buffer."""
     if (node := origins.nodes.get(id(data.value))) is not None and node.kind is not Kind.OPAQUE:
         return False
-    return type(data.value) is itertools.count or (collects(data.sources, data.name) and not data.is_cache)
+    purposes = [write.purpose for write in writes_of(data.sources, data.name)]
+    return not data.is_cache and max(purposes, default=Purpose.ENTRY) > Purpose.SETTING

@@ -170,6 +170,8 @@ class Layer:
         Whether the edits keep objects in the object store. `release` removes such a layer.
     start
         The states of the modules before the first task.
+    spoiled
+        The modules in whose arrays a loop has collected. Only a new import restores them.
     """
 
     digest: bytes
@@ -185,6 +187,7 @@ class Layer:
     base: Sequence[Layer] = ()
     arrays: EditedArrays = field(default_factory=EditedArrays)
     start: States = field(default_factory=dict)
+    spoiled: set[str] = field(default_factory=set)
 
     @property
     def scope(self) -> Scope:
@@ -217,7 +220,7 @@ class Layer:
 
     def is_intact(self) -> bool:
         """Return whether another task can use the layer."""
-        if self.is_removed:
+        if self.is_removed or self.spoiled:
             return False
         return self.watch is None or not self.watch.is_disturbed(self.scope, scope_of(self.below).parents)
 
@@ -357,7 +360,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
         scope = layer.scope
         kept = scope_of(layer.below).parents
         layer.arrays.restore()
-        spoiled = {node.module for node in _beyond_repair(layer) if node not in kept}
+        spoiled = {node.module for node in _beyond_repair(layer) if node not in kept} | layer.spoiled
         _restore(scope, kept)
         clear_caches(scope, kept)
         if late := {name for name, local in modules.recorded.copy().items() if local.is_late}:

@@ -131,19 +131,14 @@ def writes_inside(sources: Iterable[bytes], name: str) -> list[Write]:
     return writes_of((text for text in sources if may_change_in_place(text, name)), name)
 
 
-def collects(sources: Iterable[bytes], name: str) -> bool:
-    """Return whether code collects data inside an object, such as an array. A buffer and a lazy table do not count."""
-    return any(write.purpose > Purpose.SETTING and not write.guards for write in writes_inside(sources, name))
-
-
 def written_opaque(scope: Scope) -> list[ObjectNode]:
     """Return the counters, and the arrays in which a module collects. Only a hash shows their changes."""
-    return [
-        node
-        for node in scope.opaque
-        if type(node.value) is itertools.count
-        or collects([modules.recorded[node.module].source.text], scope.path_of(node).names[-1])
-    ]
+
+    def collects(node: ObjectNode) -> bool:
+        writes = writes_inside([modules.recorded[node.module].source.text], scope.path_of(node).names[-1])
+        return any(write.purpose > Purpose.SETTING and not write.guards for write in writes)
+
+    return [node for node in scope.opaque if type(node.value) is itertools.count or collects(node)]
 
 
 def counts_its_keys(table: Mapping[Any, object], old_length: int) -> bool:

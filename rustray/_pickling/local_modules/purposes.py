@@ -50,9 +50,9 @@ class Write(NamedTuple):
 
 
 class _Change(NamedTuple):
-    """A statement or a call that changes the `names`. The `parts` of its target have the varying `keys`."""
+    """A statement, a call or its argument `out` that changes the `names`. The `parts` of its target have the varying `keys`."""
 
-    node: ast.stmt | ast.Call
+    node: ast.stmt | ast.Call | ast.keyword
     parts: list[ast.expr]
     names: set[str]
     keys: list[ast.expr]
@@ -260,12 +260,14 @@ def _changes(function: _Function) -> list[_Change]:
         match node:
             case ast.Assign() | ast.AugAssign() | ast.AnnAssign() | ast.Delete():
                 changes += [_change(node, part) for part in _parts(node) if _is_target(part)]
+            case ast.keyword("out", buffer):
+                changes.append(_change(node, buffer))
             case ast.Call(ast.Attribute(receiver, method)) if method in CHANGING_METHODS:
                 changes.append(_change(node, node if _entry(node) else receiver))
     return sorted(changes, key=lambda change: _end(change.node))
 
 
-def _change(node: ast.stmt | ast.Call, part: Any) -> _Change:
+def _change(node: ast.stmt | ast.Call | ast.keyword, part: Any) -> _Change:
     """`a[i].b["c"] = 1` changes `b` and its key "c". It does not change the list `a`, but it has the key `i`."""
     change = _Change(node, [], set(), [])
     is_inside = False

@@ -172,8 +172,10 @@ def configure(x):
     return float(buffer.sum())
 out, slots, best, pair, _results, groups = np.zeros(12), [None] * 12, -1.0, None, {}, {}
 found, last, cache_dir, _FACTORIALS, OPTIONS, answer = None, None, "a", [1], {"rate": 0}, 0
+grid = np.zeros(12)
 STATE = {"rate": 0, "log": [], "model": None}
 def store(x): out[x] = x + 1
+def mark(x): np.add.at(grid, x, 1)
 def put(x): slots[x] = x
 def improve(x):
     global best
@@ -231,6 +233,7 @@ def tools(notebook: Notebook, tmp_path_factory: pytest.TempPathFactory) -> None:
         ("", "encode", "_ids"),
         ("__import__('collecting').failed = []", "fail", "failed"),
         ("", "store", "out"),
+        ("", "mark", "grid"),
         ("", "put", "slots"),
         ("", "improve", "best"),
         ("", "rank", "pair"),
@@ -273,9 +276,9 @@ def test_the_changes_of_a_module_return_from_a_cell_that_loads_a_model(
     notebook: Notebook, tmp_path: Path
 ) -> None:
     run(notebook, f"%reset -f\nimport sys\nsys.path.append({str(tmp_path)!r})")
-    calls = "predict, load, store, put, improve, rank, keep, group, search, use, square, factorial, log"
+    calls = "predict, load, store, mark, put, improve, rank, keep, group, search, use, square, factorial, log"
     cell = f"for x in range(6):\n    for name in {calls.split(', ')}: getattr(lab, name)(x)"
-    shown = "out, slots, best, pair, _results, groups, found, cache_dir, squares, _FACTORIALS, STATE"
+    shown = "out, grid, slots, best, pair, _results, groups, found, cache_dir, squares, _FACTORIALS, STATE"
     values = []
     for module, magic in ("plain_lab", ""), ("remote_lab", "%%remote\n"):
         (tmp_path / f"{module}.py").write_text(TOOLS)
