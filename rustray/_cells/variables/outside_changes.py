@@ -9,11 +9,12 @@ from typing import Any
 
 from rustray._integrations.cloudpickle import by_identity, identity_of
 from rustray._pickling.hooks import OnArrival
+from rustray._pickling.layouts import items_of
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.baseline import changed_states
 from rustray._pickling.local_modules.contents import is_plain_data
 from rustray._pickling.local_modules.edits import AttributeEdit, DeleteAttribute
-from rustray._pickling.local_modules.nodes import Kind
+from rustray._pickling.local_modules.nodes import Kind, ObjectNode
 from rustray._pickling.local_modules.own_changes import (
     CACHE_NAME,
     OwnChange,
@@ -27,7 +28,7 @@ from rustray._pickling.local_modules.scopes import Path
 from rustray._pickling.local_modules.writers import methods_of
 from rustray._pickling.pickler import can_be_pickled
 from rustray._values.changes import CannotPutBack, Change, ClassChange, ContentsChange, WatchedInput
-from rustray._values.inventory import Inventory, contents_of, objects_in
+from rustray._values.inventory import Inventory, objects_in
 from rustray._values.shared_data import (
     SharedData,
     cells_of,
@@ -69,7 +70,7 @@ class OutsideWatch:
         found: dict[str, list[Change]] = {}
         lost = set()
         for label, changes in chain(self._of_data(), self._of_classes(), self._of_modules()):
-            if can_be_pickled([change[1:] for change in changes]):
+            if changes and can_be_pickled([change[1:] for change in changes]):
                 found.setdefault(label, []).extend(changes)
             elif (name := label.rpartition(".")[2]) in self._written or not name.startswith("_"):
                 lost.add(label)
@@ -100,32 +101,50 @@ class OutsideWatch:
                     yield f"{cls.__name__}.{name}", [_assignment(cls, name, value)]
 
     def _of_modules(self) -> Iterator[tuple[str, list[Change]]]:
-        containers = set()
         changes = changes_since(self._modules)
         # A result may look like a cache, so plain data comes back. But no flag must arrive without its model.
         has_model = not all(_is_plain(change) for change in changes if change.is_loading)
-        for change in changes:
-            node, place, edit, is_cache, is_collected, _is_loading = change
+        staying = {
+            change.edit
+            for change in changes
+            if change.is_cache and change.place.names[-1] not in self._written
+            if (has_model if change.is_loading else not _is_plain(change))
+        }
+        containers = set()
+        for node, place, edit, _is_cache, is_collected, _is_loading in changes:
             if is_collected:  # its loss is an error, also under a private name
                 self._written.add(place.names[-1])
-            if is_cache and place.names[-1] not in self._written:
-                if has_model if change.is_loading else not _is_plain(change):
-                    continue
-            if isinstance(edit, DeleteAttribute):
+            if edit in staying or (node in containers and not isinstance(edit, AttributeEdit)):
+                continue
+            if node.kind is Kind.CELL:  # the notebook cannot change the variable of a closure
+                yield str(place), []
+            elif isinstance(edit, DeleteAttribute):
                 yield (
                     str(place),
                     [_assignment(node.value, edit.key, None)._replace(attributes={}, removed=[edit.key])],
                 )
             elif isinstance(edit, AttributeEdit):
                 yield str(place), [_assignment(node.value, edit.key, edit.value)]
-            elif node not in containers:
+            else:
                 containers.add(node)
-                keys, items, _attributes = contents_of(node.value)
-                yield str(place), [ContentsChange(node.value, keys, items, {}, (), None)]
+                yield (
+                    str(place),
+                    [_contents(node, {part.key for part in staying if part.owner is node.value})],
+                )
+
+
+def _contents(node: ObjectNode, staying: Container[object]) -> ContentsChange:
+    """A dict may have a model beside its other entries. The `staying` keys get the values of the import."""
+    keys, items = items_of(node.value)
+    if keys and isinstance(old := node.state.items, dict):
+        present = dict(zip(keys, items, strict=True))
+        keys = [key for key in keys if key in old or key not in staying]
+        items = [(old if key in staying else present)[key] for key in keys]
+    return ContentsChange(node.value, keys, items, {}, (), None)
 
 
 def _is_plain(change: OwnChange) -> bool:
-    return is_plain_data(change.edit.value if isinstance(change.edit, AttributeEdit) else change.node.value)
+    return is_plain_data(change.edit.value)
 
 
 def _assignment(owner: object, name: str, value: object) -> ClassChange | ContentsChange:

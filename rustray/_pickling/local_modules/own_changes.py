@@ -65,9 +65,12 @@ def changes_since(start: States, cells: Sequence[bytes] = (), read: Container[st
 
 
 def _is_of_python(node: ObjectNode, edit: Edit, before: ObjectState) -> bool:
-    """An import adds a submodule to its package, and the first use of a lazy import replaces its variable."""
+    """An import adds a submodule to its package, and the first use of a lazy import replaces its variable.
+
+    The variables of closures count only if they are numbers, which may be counts.
+    """
     if node.kind is Kind.CELL or not isinstance(edit, AttributeEdit):
-        return node.kind is Kind.CELL
+        return node.kind is Kind.CELL and type(edit.value) not in (int, float)
     was_lazy = type(before.attributes.get(edit.key)) is LAZY_IMPORT
     return was_lazy or is_internal(edit.key) or issubclass(type(edit.value), ModuleType)
 
@@ -101,21 +104,31 @@ def _sorted(
     is_resized = is_item and len(now.items or ()) != old_length
     if purpose is None:  # the code has another name for the object, or a library has changed it
         is_library = not modules.is_local(type(node.value).__module__) and node.kind is Kind.OBJECT
-        is_collected = is_resized and (place.is_public or isinstance(node.value, list | defaultdict))
+        is_data = (place.is_public and name != "__defaults__") or isinstance(node.value, list | defaultdict)
+        is_collected = (is_resized and is_data) or node.kind is Kind.CELL
         is_cache = is_library and not (is_collected or place.is_public)
     else:
-        if purpose is Purpose.ENTRY and isinstance(node.value, dict) and not is_resized:
+        if (
+            purpose is Purpose.ENTRY
+            and isinstance(before.items, dict)
+            and before.items.get(edit.key) is not None
+        ):
             purpose = Purpose.SETTING  # as in `OPTIONS[name] = value`
-        is_result = purpose is Purpose.SETTING and not (
-            name in read or any(is_read_in(text, name) for text in sources)
-        )
+        is_result = purpose is Purpose.SETTING and not _is_read(place, sources, read)
         is_collected, is_cache = is_result or purpose > Purpose.SETTING, purpose is Purpose.MEMO
     is_named = any(map(CACHE_NAME.search, place.names)) and (is_item or type(edit.value) not in ATOMS)
-    is_cache |= is_named or is_loaded(writes, changed) or (is_item and "warn" in name.lower())
+    is_cache |= is_named or is_loaded(writes, changed) or "warn" in name.lower()
     if isinstance(now.items, dict) and counts_its_keys(now.items, old_length):
         is_collected, is_cache = True, False
     is_loading = any(write.guards & changed for write in writes)
     return OwnChange(node, place, edit, is_cache, is_collected and not is_cache, is_loading)
+
+
+def _is_read(place: Path, sources: Sequence[bytes], read: Container[str]) -> bool:
+    """A call such as `asdict(config)` may read each attribute of its argument."""
+    *holders, name = place.names
+    argument = re.compile(rf"[(,=] ?{re.escape('.'.join(holders) or place.module)}[,)]".encode())
+    return name in read or any(is_read_in(text, name) or argument.search(text) for text in sources)
 
 
 def writes_of(sources: Iterable[bytes], name: str) -> list[Write]:

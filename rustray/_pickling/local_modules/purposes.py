@@ -24,6 +24,8 @@ _REMOVES = re.compile(r"del |.*( = (None|False)|\.(clear|discard|move_to_end|pop
 _IS_EMPTY = re.compile(r"(?<!is )\bnot\b|(is|==) (None|False|0)|!=")
 _READS_ENTRY = re.compile(r"[<>]|\[\w|\.get\(\w|(?<!' not)(?<!') in ")
 _BEGINS_GROUP = re.compile(r"[=,] (\[\]|list\(\)|set\(\))\)?$")
+_KEEPS_OLD = re.compile(r"(\S+) = \1 or ")
+_MISSING = {"AttributeError", "NameError"}
 _FROM_ZERO = re.compile(r"enumerate|range\([^,]*$")
 _LOCAL = "local__"
 _INDEXERS = "at", "flat", "iat", "iloc", "loc"
@@ -50,7 +52,7 @@ class Write(NamedTuple):
 
 
 class _Change(NamedTuple):
-    """A statement, a call or its argument `out` that changes the `names`. The `parts` of its target have the varying `keys`."""
+    """A statement, call or argument `out` that changes the `names`. Its target has the `parts` and varying `keys`."""
 
     node: ast.stmt | ast.Call | ast.keyword
     parts: list[ast.expr]
@@ -85,17 +87,17 @@ def is_read_in(text: bytes, name: str) -> bool:
 
 def _resets(first: _Change, function: _Function, name: str) -> bool:
     """Return whether a function always begins with a new value, as with `total = 0` above `total += x`."""
-    is_certain = first.node.col_offset == function.body[0].col_offset
+    is_certain = first.node in _parts(*(line for line in function.body if not hasattr(line, "body")))
     return is_certain and first.replaces_all and not _reads(function, name, until=first)
 
 
 def _purpose(change: _Change, function: _Function, name: str, text: bytes) -> Purpose:
-    if change.replaces_all:
-        return Purpose.COLLECTION if _is_carried(change, function, name) else Purpose.SETTING
-    if _updates_entry(change, function, name):
+    if not change.replaces_all and _updates_entry(change, function, name):
         return Purpose.COLLECTION
     if _looks_up(change, function, name) and any(_entries(user, name) for user in _users(text, name)):
         return Purpose.MEMO
+    if change.replaces_all:
+        return Purpose.COLLECTION if _is_carried(change, function, name) else Purpose.SETTING
     if not change.keys:
         return Purpose.ENTRY if "update" in _names(change.node) else Purpose.COLLECTION
     loops = (node for node in _parts(function) if isinstance(node, ast.For))
@@ -133,7 +135,7 @@ def _looks_up(change: _Change, function: _Function, name: str) -> bool:
         for node in _parts(function)
         if isinstance(node, ast.If | ast.IfExp | ast.While | ast.For)
     ]
-    if _names(change.node) & {"append", "extend"} and not change.keys:
+    if not (change.keys or "update" in _names(change.node)):
         return any(
             re.search(rf"len\([\w.]*{name}\)", head) and _LOCAL in re.sub(r"len\(.*?\)", "", head)
             for head in heads
@@ -145,6 +147,13 @@ def _looks_up(change: _Change, function: _Function, name: str) -> bool:
 
 def _guards(change: _Change, function: _Function, text: bytes) -> set[str]:
     """Return the names that the function or its caller has found empty, and that it then fills."""
+    handlers = (
+        node for node in _parts(function) if isinstance(node, ast.ExceptHandler) and _names(node) & _MISSING
+    )
+    if change.replaces_all and (
+        _KEEPS_OLD.match(ast.unparse(change.node)) or change.node in _parts(*handlers)
+    ):
+        return change.names
     guards = set()
     for holder in function, *_users(text, function.name):
         for branch, test in _branches(holder):

@@ -74,7 +74,7 @@ CHANGES = {
     "with the cache": ("--cache", TABLE, "df['c'] = 2", "list(tables['t'])"),
     "with a hit of the cache": ("--cache", TABLE, "df['c'] = 2", "list(tables['t'])"),
     "with -o": ("-o df", TABLE, "df.dropna(inplace=True)", "len(tables['t'])"),
-    "a bound method": ("", "log = []; add = log.append", "add(1)", "add(2), log"),
+    "a bound method": ("", "log = []; add = log.append", "add(1)", "add(2), log, tune"),
     "a view of a graph": (
         "",
         "G = nx.path_graph(4); ends = G.subgraph([0, 3])",
@@ -141,7 +141,7 @@ def test_a_second_background_cell_never_overwrites_the_object_of_the_first(noteb
 
 
 TOOLS = """
-import functools, itertools, threading
+import functools, itertools, threading, types
 import numpy as np
 failed, calls, histogram, ids, _ids = [], 0, np.zeros(2), itertools.count(), {}
 squares, _models, _model, scale, buffer, loads = {}, {}, None, 1, np.zeros(2), 0
@@ -176,6 +176,17 @@ grid = np.zeros(12)
 STATE = {"rate": 0, "log": [], "model": None}
 def store(x): out[x] = x + 1
 def mark(x): np.add.at(grid, x, 1)
+def counter(n=0):
+    def tick(x):
+        nonlocal n
+        n += 1
+    return tick
+tick, table, options = counter(), dict.fromkeys(range(12)), types.SimpleNamespace(rate=0)
+def enter(x): table[x] = len(table) + x
+def describe(x):
+    options.rate = x
+    return repr(options)
+def cube(x, known={}): return known.setdefault(x, x**3)
 def put(x): slots[x] = x
 def improve(x):
     global best
@@ -234,6 +245,8 @@ def tools(notebook: Notebook, tmp_path_factory: pytest.TempPathFactory) -> None:
         ("__import__('collecting').failed = []", "fail", "failed"),
         ("", "store", "out"),
         ("", "mark", "grid"),
+        ("", "tick", "tick.<n>.cell_contents"),
+        ("", "enter", "table"),
         ("", "put", "slots"),
         ("", "improve", "best"),
         ("", "rank", "pair"),
@@ -257,7 +270,7 @@ def test_a_loop_must_not_collect_in_a_module(
 
 @pytest.mark.usefixtures("tools")
 @pytest.mark.parametrize(
-    "function", ["square", "load", "predict", "configure", "tune", "factorial", "option"]
+    "function", ["square", "load", "predict", "configure", "tune", "factorial", "option", "describe", "cube"]
 )
 def test_a_module_may_have_memos_models_and_settings(notebook: Notebook, function: str) -> None:
     run(notebook, f"%reset -f\nfrom collecting import {function}")
@@ -276,9 +289,10 @@ def test_the_changes_of_a_module_return_from_a_cell_that_loads_a_model(
     notebook: Notebook, tmp_path: Path
 ) -> None:
     run(notebook, f"%reset -f\nimport sys\nsys.path.append({str(tmp_path)!r})")
-    calls = "predict, load, store, mark, put, improve, rank, keep, group, search, use, square, factorial, log"
+    calls = "predict, load, store, mark, put, improve, rank, keep, group, search, use, square, factorial, log, tune"
     cell = f"for x in range(6):\n    for name in {calls.split(', ')}: getattr(lab, name)(x)"
-    shown = "out, grid, slots, best, pair, _results, groups, found, cache_dir, squares, _FACTORIALS, STATE"
+    shown = "out, grid, slots, best, pair, _results, groups, found, cache_dir, "
+    shown += "squares, _FACTORIALS, STATE['log'], STATE['rate']"
     values = []
     for module, magic in ("plain_lab", ""), ("remote_lab", "%%remote\n"):
         (tmp_path / f"{module}.py").write_text(TOOLS)
@@ -333,6 +347,11 @@ LOOPS = {
         "data = np.arange(12.0).reshape(3, 4)[:, 1:]\ndef window(k): return data[k, 1:], data.ravel()",
         "out = [window(k) for k in (0, 2)]",
         "out[1][0].fill(0), out[0][1].fill(-1), data",
+    ),
+    "a record": (
+        RECORDS + "pick = lambda k: x[k]",
+        "out = [pick(k) for k in (0, 2)]",
+        "out[1].__setitem__('b', 4), x",
     ),
     "a NaN": (
         "gap = float('nan')\ndef label(x): return gap if x % 2 else x",

@@ -20,6 +20,7 @@ BODIES = {
         "if k not in T: T.update(g(k))\nreturn T[k]",
         "while len(T) <= k: T.append(T[-1] * len(T))\nreturn T[k]",
         "for n in range(len(T), k + 1): T.append(T[n - 1] * n)\nreturn T[k]",
+        "global T\nif len(T) <= k: T = g(2 * k)\nreturn T[k]",
         "if k >= len(T): T.extend(g(len(T), k))\nreturn T[k]",
     ],
     Purpose.SETTING: [
@@ -91,6 +92,8 @@ def test_local_variables_parts_and_reads_are_no_writes(body: str) -> None:
         ("global T\nif T is None: T = g()", "", {"T"}),
         ("global T\nif T is not None: return T\nT = g()", "", {"T"}),
         ("if not hasattr(A, 'T'): A.T = g()", "", {"T"}),
+        ("global T\nT = T or g()", "", {"T"}),
+        ("try: return A.T\nexcept AttributeError: A.T = g()", "", {"T"}),
         ("if not T: T.update(g())", "", {"T"}),
         ("global T, key\nif k != key: key, T = k, g(k)", "", {"key"}),
         ("T.append(1)", "def g():\n    global ready\n    if not ready: f(1); ready = True", {"ready"}),
