@@ -72,6 +72,7 @@ class OutsideWatch:
         for label, changes in chain(self._of_data(), self._of_classes(), self._of_modules()):
             if changes and can_be_pickled([change[1:] for change in changes]):
                 found.setdefault(label, []).extend(changes)
+                lost.discard(label)  # `_of_data` has tried the dict together with its model
             elif (name := label.rpartition(".")[2]) in self._written or not name.startswith("_"):
                 lost.add(label)
         return found, lost

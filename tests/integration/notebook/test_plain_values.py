@@ -74,7 +74,7 @@ CHANGES = {
     "with the cache": ("--cache", TABLE, "df['c'] = 2", "list(tables['t'])"),
     "with a hit of the cache": ("--cache", TABLE, "df['c'] = 2", "list(tables['t'])"),
     "with -o": ("-o df", TABLE, "df.dropna(inplace=True)", "len(tables['t'])"),
-    "a bound method": ("", "log = []; add = log.append", "add(1)", "add(2), log, tune"),
+    "a bound method": ("", "log = []; add = log.append", "add(1)", "add(2), log"),
     "a view of a graph": (
         "",
         "G = nx.path_graph(4); ends = G.subgraph([0, 3])",
