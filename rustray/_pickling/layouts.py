@@ -127,7 +127,7 @@ def delete_attribute(value: object, name: str) -> None:
         dict.pop(dict_of(value), name, None)
 
 
-def replace_items(value: object, keys: Iterable[object] | None, items: Iterable[object]) -> None:
+def replace_items(value: Any, keys: Iterable[object] | None, items: Iterable[object]) -> None:
     container = layout_of(type(value)).container
     container.clear(value)
     if keys is not None:

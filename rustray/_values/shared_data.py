@@ -100,7 +100,7 @@ def data_in_modules(names: Collection[str] = (), cells: Collection[bytes] = ()) 
                     yield SharedData(owner, name, value, sources)
 
 
-def _data_in(owner: object) -> Iterator[tuple[str, object]]:
+def _data_in(owner: object) -> Iterator[tuple[str, Any]]:
     for name, value in vars(owner).copy().items():
         is_data = role_of(type(value)) in (Role.OPEN, Role.CLOSED) and not hasattr(type(value), "__get__")
         if is_data and not is_internal(name):

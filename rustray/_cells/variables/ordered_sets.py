@@ -65,7 +65,7 @@ def keep_orders(node: ast.AST, names: Container[str]) -> None:
             node.args = [ordered(part, called(node)) for part in node.args]
 
 
-def in_order(orders: Mapping[str, SetOrder], value: object, name: str, reader: str) -> object:
+def in_order(orders: Mapping[str, SetOrder], value: Any, name: str, reader: str) -> object:
     """Raises UnsupportedError if the cell has changed the set. Then `next(iter(members))` may still give any member."""
     members, order, *_rest = orders[name]
     if value is not members:
