@@ -87,6 +87,7 @@ class RemoteFunction:
         """The settings of libraries and their class. Threads have their own settings, so this is one value."""
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
         self._pickled: _PickledFunction | None = None  # only the origin has it
+        self._sources: Sources | None = None  # of the code in `_target`
         self._first_pickle = b""  # only the origin has it: see `_family`
         self._wide: Watch | None = None  # covers all of the local modules, if `_change` does not
         self._fixed: PackedSnapshot | None = None  # set by `_send_without_snapshot`
@@ -233,7 +234,8 @@ class RemoteFunction:
             session.code.on_expiry(origin)
         if pickled.sources:
             for function in (origin, self):
-                session.code.large[weakref.ref(function)] = pickled.sources
+                function._sources = pickled.sources
+                session.code.large.add(weakref.ref(function))
         return pickled.code
 
     def _send_without_snapshot(self, recipes: Sequence[bytes]) -> None:
@@ -264,10 +266,9 @@ class RemoteFunction:
         self._wide = None
 
     def release_code(self) -> None:
-        self._change = lambda: (
-            "a dropped value"
-        )  # first, because another thread may have read `_target` already
-        self._pickled = self._wide = None
+        # This comes first, because another thread may have read `_target` already.
+        self._change = lambda: "a dropped value"
+        self._pickled = self._wide = self._sources = None
         self._target = call_settings.EXPIRED, None
 
     def __reduce__(self) -> tuple[object, ...]:

@@ -86,6 +86,8 @@ class Sources:
 class Expiring(Protocol):
     """An owner of pickled code, such as a remote function."""
 
+    _sources: Sources | None
+
     def expire_code(self) -> None:
         """Pickle the code again before its next use."""
 
@@ -100,8 +102,8 @@ class Snapshots:
         self.modules = ModuleChanges(is_engine)
         self._parts = parts
         self._owners: weakref.WeakSet[Expiring] = weakref.WeakSet()
-        self.large: dict[weakref.ref[Expiring], Sources] = {}
-        """The owners of code that is large or has refs."""
+        self.large: set[weakref.ref[Expiring]] = set()
+        """The owners of code that is large or has refs. They keep their sources, which may refer back to them."""
         self._additions: dict[frozenset[object], Watched] = {}
         self._seconds: dict[str, float] = defaultdict(float)
         self._reported_packages: set[str] = set()
@@ -112,9 +114,11 @@ class Snapshots:
 
     def tick(self) -> None:
         """Release the code whose values the program has dropped. An old actor may hold the only GPU."""
-        for key, sources in self.large.copy().items():
-            if (owner := key()) is None or sources.are_gone():
-                del self.large[key]
+        for key in self.large.copy():
+            owner = key()
+            sources = owner._sources if owner else None
+            if sources is None or sources.are_gone():
+                self.large.remove(key)
                 if owner is not None:
                     owner.release_code()
 

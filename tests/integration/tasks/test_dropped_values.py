@@ -41,6 +41,7 @@ def ask(fails=False):
         ("models['best']", "ask.remote()", False),
         ("models['best']", "kept.remote()", True),
         ("model", "Client.remote().ask.remote()", False),
+        ("model", "rustray.remote(num_cpus=0)(lambda: rustray.get(ask.remote())).remote()", False),
     ],
 )
 def test_a_replaced_actor_frees_its_resources(place, call, is_notebook):
