@@ -90,17 +90,18 @@ def data_in_modules(names: Collection[str] = (), cells: Collection[bytes] = ()) 
         ]
         for owner in local.module, *classes:
             for name, value in _data_in(owner):
+                kind: Any = type(value)
                 # Code often writes to an array under another name: through a view, or in a library.
                 if (
-                    is_closed_array(type(value))
+                    is_closed_array(kind)
                     or writes_inside(sources, name)
                     or name in names
-                    or type(value) is itertools.count
+                    or kind is itertools.count
                 ):
                     yield SharedData(owner, name, value, sources)
 
 
-def _data_in(owner: object) -> Iterator[tuple[str, Any]]:
+def _data_in(owner: object) -> Iterator[tuple[str, object]]:
     for name, value in vars(owner).copy().items():
         is_data = role_of(type(value)) in (Role.OPEN, Role.CLOSED) and not hasattr(type(value), "__get__")
         if is_data and not is_internal(name):
