@@ -103,13 +103,61 @@ def test_the_loop_never_reads_an_outdated_variable(
     assert shown.value == "[121, 62, 43]" or "has changed" in shown.text["stderr"], shown
 
 
+@pytest.mark.parametrize("call", ["note(x)", "outer(x)", "steps[0](x)"])
+def test_an_inner_function_must_not_collect(notebook: Notebook, study: Import, call: str) -> None:
+    study(f"""
+    def scan():
+        seen = []
+        def note(x): seen.append(fit(x))
+        def outer(x): return note(x) or outer
+        steps = [note]
+        for x in [1, 2, 3]:
+            y = fit(x), bool({call})
+        return seen
+    """)
+    shown = notebook.run("%%remote --map scan.x\nstudy.scan()")
+    assert shown.value == "[120, 60, 40]" or "UsageError" in shown.text["stderr"], shown
+
+
+def test_an_inner_function_may_read_and_draw(notebook: Notebook, study: Import) -> None:
+    study("""
+    import numpy as np
+    def scan(weights):
+        rng = np.random.default_rng(0)
+        def draw(x): return weights[x] + rng.random()
+        def outer(x): return fit(1) + draw(x)
+        return len({outer(x) for x in range(3)})
+    """)
+    assert notebook.run("%%remote --map scan.x\nstudy.scan([1, 1, 1])").value == "3"
+
+
+def test_a_loop_of_a_package_has_its_relative_imports(notebook: Notebook, tmp_path: Path) -> None:
+    (package := tmp_path / "own_package").mkdir()
+    (package / "__init__.py").write_text("def triple(x): return 3 * x")
+    (package / "cv.py").write_text(
+        "def sweep(out):\n  for x in range(3):\n    from . import triple\n    out.append(triple(x))\n  return out"
+    )
+    notebook.run(f"import sys\nsys.path.append({str(tmp_path)!r})\nfrom own_package.cv import sweep as alias")
+    assert notebook.run("%%remote --map alias.x\nalias([])").value == "[0, 3, 6]"
+
+
+def test_a_loop_that_no_call_reaches_gets_the_next_name(notebook: Notebook, study: Import) -> None:
+    study("def scan(xs):\n    return [fit(x) for x in xs] if xs else report([1])")
+    assert "scores.fold`" in notebook.run("%%remote --map scan.x\nstudy.scan([])").text["stderr"]
+
+
 def test_a_name_reaches_a_function_of_the_notebook_at_any_depth(notebook: Notebook) -> None:
     notebook.run("import os\ndef pids(): return [os.getpid() for k in range(2)]\ndef outer(): return pids()")
     assert notebook.run("%%remote --map pids.k\nos.getpid() in outer()").value == "False"
 
 
 @pytest.mark.parametrize(
-    ("name", "text"), [("nothing.x", "`nothing` is not a plain function"), ("scores.x", "these names: fold")]
+    ("name", "text"),
+    [
+        ("nothing.x", "`nothing` is not a plain function"),
+        ("scores.x", "these names: fold"),
+        ("fold", "--map scores.fold"),
+    ],
 )
 def test_a_wrong_name_is_explained(notebook: Notebook, study: Import, name: str, text: str) -> None:
     study("")
