@@ -12,6 +12,7 @@ import contextlib
 import functools
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from importlib.machinery import ModuleSpec
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
@@ -100,12 +101,14 @@ def _remove_import_hook(finder: Any) -> None:
     sys.meta_path = [other for other in sys.meta_path if other is not finder]
 
 
-def finders_after(finder: Any) -> list[Any]:
-    """Return the finders that an import asks after this one. Return none if it has just been removed."""
+def spec_after(finder: Any, name: str, path: Any, target: Any) -> ModuleSpec | None:
+    """Return what the finders after this one find. Return None if it has just been removed."""
     finders = list(sys.meta_path)
-    if finder not in finders:
-        return []
-    return finders[finders.index(finder) + 1 :]
+    if finder in finders:
+        for later in finders[finders.index(finder) + 1 :]:
+            if hasattr(later, "find_spec") and (spec := later.find_spec(name, path, target)):
+                return spec
+    return None
 
 
 def listen(events: Iterable[str], listener: Listener) -> None:

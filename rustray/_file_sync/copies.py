@@ -25,7 +25,7 @@ from rustray._base.system.shared_lock import SharedLock
 from rustray._base.system.watch import FolderWatch
 from rustray._base.wire.messages.tasks import FileScope
 from rustray._file_sync import downloads, files
-from rustray._file_sync.copy_scan import CopyScanner, PathTree, stays_on_node
+from rustray._file_sync.copy_scan import CopyScanner, PathTree, Stamps, stays_on_node
 from rustray._file_sync.file_server import Contents, FileServerCalls, ProjectFileServer, Version
 from rustray._file_sync.files import BATCH_BYTES, File, Stamp, Written, same
 from rustray._file_sync.folders import notes_of_unsent
@@ -345,7 +345,7 @@ class ProjectCopy(StoredCopy):
         contents: Contents = {}
         size = 0
         new_folders = set()
-        for path, stamp in self._changed_stamps(paths):
+        for path, stamp in self._changed_stamps(paths).items():
             old, old_stamp = self._record[path]
             if stamp is None:
                 writes.append((Written(path, None, (old,), host), None))
@@ -375,27 +375,27 @@ class ProjectCopy(StoredCopy):
         # Other machines watch a folder only once it is recorded. This worker must find what they wrote there earlier.
         self._scanner.pending = (self._scanner.pending - paths) | new_folders
 
-    def _changed_stamps(self, paths: Iterable[str]) -> list[tuple[str, Stamp | None]]:
+    def _changed_stamps(self, paths: Iterable[str]) -> Stamps:
         """Return the stamps that differ from the record, in the order in which the driver must apply them."""
         real_path = functools.cache(os.path.realpath)
-        present: list[tuple[str, Stamp | None]] = []
-        missing: list[tuple[str, Stamp | None]] = []
+        present: Stamps = {}
+        missing: Stamps = {}
         for path in sorted(paths):
             with contextlib.suppress(OSError):  # an unreadable file is not a deleted file
                 stamp = files.present_stamp(self.top + path)
                 if stamp and self.file(path) and self._is_behind_link(path, real_path):
                     stamp = None
                 if not self._is_recorded(path, stamp):
-                    (present if stamp else missing).append((path, stamp))
+                    (present if stamp else missing)[path] = stamp
         # Deletions come last, so that the driver always has a renamed file under one of its names. But a file and a
         # folder cannot have the same name, so the one that was replaced must go first.
-        names = {path.rstrip("/") for path, _stamp in present}
-        replaced: list[tuple[str, Stamp | None]] = []
-        deleted: list[tuple[str, Stamp | None]] = []
-        for path, stamp in reversed(missing):  # files before their folder
+        names = {path.rstrip("/") for path in present}
+        replaced: Stamps = {}
+        deleted: Stamps = {}
+        for path in reversed(missing):  # files before their folder
             is_replaced = any(str(name) in names for name in (Path(path), *Path(path).parents))
-            (replaced if is_replaced else deleted).append((path, stamp))
-        return replaced + present + deleted
+            (replaced if is_replaced else deleted)[path] = None
+        return replaced | present | deleted
 
     def _is_behind_link(self, path: str, real_path: Callable[[str], str]) -> bool:
         """Return whether a task has replaced a folder above this path with a link. It then names another file."""

@@ -6,7 +6,7 @@ import itertools
 import os
 import socket
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from rustray._base.system.files import write_at
 from rustray._file_sync import files
@@ -54,7 +54,12 @@ def fill(top: str, entries: Download) -> dict[str, Stamp]:
                 if not path.endswith("/"):
                     _create(folder, os.path.basename(path), file, content)
     # The stamps come last, because the stamp of a very new file forces the next scan to read that file.
-    return dict(_stamps(top, paths))
+    stamps = {}
+    for parent, written in itertools.groupby(paths, key=os.path.dirname):
+        with files.open_folder(top + parent) as folder:
+            for path in written:
+                stamps[path] = files.stamp_of(os.stat(os.path.basename(path) or ".", dir_fd=folder))
+    return stamps
 
 
 def _create(folder: int, name: str, file: File, content: bytes) -> None:
@@ -64,10 +69,3 @@ def _create(folder: int, name: str, file: File, content: bytes) -> None:
             write_at(descriptor, 0, [memoryview(content)])
     finally:
         os.close(descriptor)
-
-
-def _stamps(top: str, paths: Iterable[str]) -> Iterator[tuple[str, Stamp]]:
-    for parent, group in itertools.groupby(paths, key=os.path.dirname):
-        with files.open_folder(top + parent) as folder:
-            for path in group:
-                yield path, files.stamp_of(os.stat(os.path.basename(path) or ".", dir_fd=folder))

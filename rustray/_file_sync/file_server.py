@@ -275,7 +275,7 @@ class ProjectFileServer:
             index = self._index
             replaced = list[File | None]()
             self._store(contents)
-            self._receipts.withdraw((written.path, written.file) for written in writes)
+            self._receipts.add(((written.path, written.file) for written in writes), is_delivered=False)
             for written in writes:
                 present = index.files.get(written.path)
                 waiting = self._undelivered_by_path.get(written.path)
@@ -396,16 +396,18 @@ class ProjectFileServer:
 
     def __ray_shutdown__(self) -> None:
         self._lock.acquire()  # no later call changes the index
+        self._save_index()
+        self._claim.release()
+
+    def _save_index(self) -> None:
         self._index.undelivered = list(self._undelivered)
         write_private(str(self._folder / "index"), pickle.dumps(self._index))
-        self._claim.release()
 
     def remove(self) -> None:
         """End a file server that has no successor. Its folder stays only for files that the driver lacks."""
         with self._lock:
             if self._undelivered:
-                self._index.undelivered = list(self._undelivered)
-                write_private(str(self._folder / "index"), pickle.dumps(self._index))
+                self._save_index()
             self._claim.release()
             if not self._undelivered:
                 shutil.rmtree(self._folder, ignore_errors=True)

@@ -125,7 +125,7 @@ class Guard:
         top = self._copy.top
         if not is_inside(given, top):
             is_known = self._copy.file(given) or self._copy.file(f"{given}/")
-            if is_known and self._folder_of(given):
+            if is_known and self.copied_folder(given):
                 raise self._refusal(given, "does not exist")
         elif (note := self._note_of_missing(given)) and note != allowed:
             raise self._unsent_error(given, note)
@@ -200,7 +200,7 @@ class Guard:
                     f"A worker on {self._host} cannot list {path.removeprefix(top)}. It {note}."
                 )
             self._show_unsent(path)
-        elif self._folder_of(path) and not os.path.isdir(path) and os.path.isdir(top + path):
+        elif self.copied_folder(path) and not os.path.isdir(path) and os.path.isdir(top + path):
             raise self._refusal(path, "does not exist")
 
     def _show_unsent(self, folder: str) -> None:
@@ -243,12 +243,12 @@ class Guard:
 
     def _check_read(self, path: str) -> None:
         file = self._copy.file(path)
-        if file and file.digest and self._folder_of(path) and os.path.isfile(path):
+        if file and file.digest and self.copied_folder(path) and os.path.isfile(path):
             if files.read(path)[0].digest != file.digest:
                 raise self._refusal(path, "differs from the program's file")
 
     def _check_write(self, path: str) -> None:
-        folder = self._folder_of(path)
+        folder = self.copied_folder(path)
         # Hidden files would not come back from the copy either.
         if not folder or re.search(r"/(\.|__pycache__)", path.removeprefix(folder.rstrip("/"))):
             return
@@ -271,7 +271,7 @@ class Guard:
                 f"A task writes {path} on {self._host}, and it stays there. Files with relative paths come back."
             )
 
-    def _folder_of(self, path: str) -> str:
+    def copied_folder(self, path: str) -> str:
         """Return the driver's folder that contains this path, if this machine uses a copy of it, or else ""."""
         folder = max(
             (candidate for candidate in list(self._is_shared) if is_inside(path, candidate)),

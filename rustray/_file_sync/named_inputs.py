@@ -79,10 +79,9 @@ def _is_key(steps: list[dis.Instruction], position: int) -> bool:
 
 def _items_of(value: Any) -> list[object]:
     kind = type(value)
-    if issubclass(kind, tuple):
-        return list(islice(tuple.__iter__(value), MAX_PARTS))
-    if issubclass(kind, list):
-        return list(islice(list.__iter__(value), MAX_PARTS))
+    for base in tuple, list:
+        if issubclass(kind, base):
+            return list(islice(base.__iter__(value), MAX_PARTS))
     if issubclass(kind, dict):
         return list(islice(dict.values(value), MAX_PARTS))
     return []

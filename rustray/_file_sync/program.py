@@ -282,16 +282,13 @@ class ProgramFiles:
         """Return whether the file server keeps a file that this driver would not send."""
         if file.is_written:
             return not is_listed
-        if self._is_in_root(path):
+        if any(is_inside(path, os.path.join(root.folder, root.name)) for root in self._roots):
             return False
         # Another notebook in the same folder may import a module that Git does not track.
         if file.digest and path.endswith(MODULES):
             return True
         is_in_project = any(root.project and is_inside(path, root.project) for root in self._roots)
         return not is_listed and not is_in_project
-
-    def _is_in_root(self, path: str) -> bool:
-        return any(is_inside(path, os.path.join(root.folder, root.name)) for root in self._roots)
 
     def list_files(self) -> list[tuple[str, int | None, str]]:
         """Return the path and size of each synced file, and the reason for each file that was left out."""

@@ -36,14 +36,11 @@ class Receipts:
     def has(self, path: str, file: File) -> bool:
         return self._is_delivered.get(_key(path, file), False)
 
-    def add(self, versions: Iterable[PathVersion]) -> None:
-        self._save(versions, is_delivered=True)
+    def add(self, versions: Iterable[PathVersion], *, is_delivered: bool = True) -> None:
+        """Record whether these versions have reached the user.
 
-    def withdraw(self, versions: Iterable[PathVersion]) -> None:
-        """Call this for each write. A task may compute the same content again after the user has deleted it."""
-        self._save(versions, is_delivered=False)
-
-    def _save(self, versions: Iterable[PathVersion], *, is_delivered: bool) -> None:
+        Each write must withdraw its receipt. A task may compute the same content again after the user has deleted it.
+        """
         change = {}
         for path, file in versions:
             # A written file without a digest is too large, and exists only on its node.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import abc
 import importlib
 import os
-import re
 import socket
 import sys
 import threading
@@ -189,19 +188,11 @@ class WorkerFiles(abc.ABC):
             return folder != unsent.folder
         return not os.path.exists(os.path.join(folder, os.path.expanduser(unsent.name)))
 
-    def _names_copied_folder(self, text: str) -> bool:
-        """Return whether a text has a path that begins with one of the driver's folders that are not shared."""
-        copied = [folder for folder, shared in self._is_shared.items() if not shared]
-        return any(re.search(rf"(?<![\w.-]){re.escape(folder)}/", text) for folder in copied)
-
     def _place(self, path: str) -> str:
         """Return the path on this machine for a path of the driver."""
-        folder = max(
-            (folder for folder in self._is_shared if files.is_inside(path, folder)), key=len, default=None
-        )
-        return (
-            path if self._copy is None or folder is None or self._is_shared[folder] else self._copy.top + path
-        )
+        if self._copy and self._guard and self._guard.copied_folder(path):
+            return self._copy.top + path
+        return path
 
     def explain(self, error: BaseException) -> None:
         """Add a note to the error of a task, if a missing file has caused it."""
@@ -223,14 +214,13 @@ class WorkerFiles(abc.ABC):
             advice = f"{absolute} names a file of that machine."
             if self._place(absolute) != absolute:
                 advice += f" {USE_RELATIVE}"
-        elif not absolute and self._names_copied_folder(str(error)):
-            advice = f"An absolute path names a file of that machine. {USE_RELATIVE}"
         elif note := self._guard.note_of_folder(absolute or os.getcwd()):
             advice = f"{named or 'The working directory'} {note}."
         else:
             advice = (
                 "It has a copy of the program's folder. Hidden files and other folders are not there. Move the "
-                "file into the program's folder, or copy it to that machine."
+                "file into the program's folder, or copy it to that machine. An absolute path names a file of that "
+                f"machine. {USE_RELATIVE}"
             )
         error.add_note(f"This task runs on {self._host}. {advice}")
 

@@ -21,9 +21,7 @@ class AroundImports:
     def find_spec(self, name: str, path: Any, target: ModuleType | None = None) -> ModuleSpec | None:
         if self._is_inside:
             return None
-        finders = [finder for finder in patches.finders_after(self) if hasattr(finder, "find_spec")]
-        specs = (finder.find_spec(name, path, target) for finder in finders)
-        spec: ModuleSpec | None = next(filter(None, specs), None)
+        spec = patches.spec_after(self, name, path, target)
         # Other kinds of loaders may serve many modules.
         if spec is not None and isinstance(spec.loader, SourceFileLoader):
             self._wrap(spec.loader)

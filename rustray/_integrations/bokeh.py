@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rustray._base.system.modules import imported
 from rustray._integrations import Reduced, Reducer, Settings, SettingsAccess
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from bokeh.model import Model
 
 
-def find_reducer(kind: type) -> Reducer | None:
-    has_own_reduce = any("__reduce__" in vars(base) for base in kind.__mro__[:-1])
+def find_reducer(kind: Any) -> Reducer | None:
+    has_own_reduce = kind.__reduce__ is not object.__reduce__
     models = imported("bokeh.model")
     is_model = models is not None and issubclass(kind, models.Model)
     return _reduce_drawing if is_model and not has_own_reduce else None

@@ -27,10 +27,8 @@ def is_importable(value: object, name: str | None = None) -> bool:
     return place is not None and not cloudpickle._is_registered_pickle_by_value(place[0])
 
 
-def module_with(value: object, name: str) -> str | None:
-    """Return the first imported module that has an object under this name. The main module does not count."""
-    return cloudpickle._whichmodule(value, name)
-
+module_with: Callable[[object, str], str | None] = cloudpickle._whichmodule
+"""Returns the first imported module that has an object under this name. The main module does not count."""
 
 is_pickled_by_name: Callable[[object], bool] = cloudpickle._should_pickle_by_reference
 """Returns whether the pickle of a function, class or module contains only its name."""

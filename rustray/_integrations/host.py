@@ -1,4 +1,4 @@
-"""What a worker offers to the files of this package. `worker_setup.install` sets these names."""
+"""What a worker offers to the files of this package. The worker sets these names."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ from collections.abc import Callable
 from types import ModuleType
 
 is_worker = False
-is_on_engine = False
-"""Whether this is a worker of Ray or Dask."""
 publish: Callable[..., None]
 """Sends a Jupyter message to the cell of a task. It takes the type, the content, and optionally the task."""
 current_task: Callable[[], object]

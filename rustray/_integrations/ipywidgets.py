@@ -11,8 +11,8 @@ from rustray._integrations import Reduced, Reducer
 from rustray.stable import stable_name
 
 
-def find_reducer(kind: type) -> Reducer | None:
-    has_own_reduce = any("__reduce__" in vars(base) for base in kind.__mro__[:-1])
+def find_reducer(kind: Any) -> Reducer | None:
+    has_own_reduce = kind.__reduce__ is not object.__reduce__
     return _reduce_widget if issubclass(kind, Widget) and not has_own_reduce else None
 
 

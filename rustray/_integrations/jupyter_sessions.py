@@ -21,7 +21,7 @@ def open_notebooks(connection_file: Path) -> dict[str, list[str]]:
     notebooks: dict[str, list[str]] = {}
     try:
         server = _server(connection_file)
-        for session in json.loads(_get(server["url"] + "api/sessions", server["token"])):
+        for session in json.loads(_get(server, "api/sessions")):
             path = os.path.join(server["root_dir"], session["path"])
             if session["type"] == "notebook" and os.path.isfile(path):
                 notebooks.setdefault(f"kernel-{session['kernel']['id']}", []).append(path)
@@ -37,7 +37,7 @@ def dashboard_path(connection_file: Path, cluster: str) -> str:
     """
     try:
         server = _server(connection_file)
-        _get(f"{server['url']}rustray/api/clusters/{cluster}", server["token"])
+        _get(server, f"rustray/api/clusters/{cluster}")
         return f"{server['base_url']}rustray/dashboard?cluster={cluster}"
     except (OSError, ValueError, KeyError, TypeError):
         return ""
@@ -46,8 +46,7 @@ def dashboard_path(connection_file: Path, cluster: str) -> str:
 def anywidget_version(connection_file: Path) -> str:
     """Return the version of anywidget that the kernel's server gives to its pages, or "" if none is known."""
     try:
-        server = _server(connection_file)
-        package = _get(f"{server['url']}lab/extensions/anywidget/package.json", server["token"])
+        package = _get(_server(connection_file), "lab/extensions/anywidget/package.json")
         return str(json.loads(package)["version"])
     except (OSError, ValueError, KeyError, TypeError):
         return ""
@@ -58,15 +57,15 @@ def _server(connection_file: Path) -> dict[str, str]:
     return dict(json.loads(server_file.read_bytes()))
 
 
-def _get(url: str, token: str) -> bytes:
+def _get(server: dict[str, str], path: str) -> bytes:
     """Raises OSError. Unlike urllib, this never passes the token to a proxy or to the target of a redirect."""
     from http import HTTPStatus, client
 
-    parts = urlsplit(url)
+    parts = urlsplit(server["url"] + path)
     kind = client.HTTPSConnection if parts.scheme == "https" else client.HTTPConnection
     connection = kind(parts.netloc, timeout=TIMEOUT_S)
     try:
-        connection.request("GET", parts.path, headers={"Authorization": f"token {token}"})
+        connection.request("GET", parts.path, headers={"Authorization": f"token {server['token']}"})
         response = connection.getresponse()
         if response.status != HTTPStatus.OK:
             raise OSError(response.reason)

@@ -15,7 +15,7 @@ from typing import Any
 
 import keras
 
-from rustray._integrations import NotSendable, Reduced, Reducer
+from rustray._integrations import NotSendable, Reduced, Reducer, package_of
 from rustray.stable import stable_name
 
 
@@ -40,7 +40,7 @@ def _custom_objects(model: object, config: str) -> dict[str, object]:
     """Return the user's classes and functions that the configuration of a model names, by these names."""
     by_name: dict[str, object] = {}
     for code in _code_in(model):
-        if str(code.__module__).partition(".")[0] == "keras":
+        if package_of(code) == "keras":
             continue
         name = keras.saving.get_registered_name(code)
         if f'"registered_name": {json.dumps(name)}' not in config:

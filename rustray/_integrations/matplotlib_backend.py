@@ -86,13 +86,9 @@ def is_drawing(value: object, levels: int = LEVELS) -> bool:
     return levels > 0 and bool(parts) and all(is_drawing(part, levels - 1) for part in parts)
 
 
-def figures_around(value: object, levels: int = LEVELS) -> Iterator[object]:
+def figures_around(value: object) -> Iterator[object]:
     """Yield the figures of which a value is a part, or of which a list or an array has parts."""
-    if issubclass(type(value), Artist):
-        yield getattr(value, "figure", None) or value
-    elif levels > 0:
-        for part in _parts(value):
-            yield from figures_around(part, levels - 1)
+    return (getattr(artist, "figure", None) or artist for artist in _instances(value, Artist))
 
 
 def show_closed(value: object) -> None:
@@ -101,7 +97,7 @@ def show_closed(value: object) -> None:
         return
     managers = (manager for manager in Gcf.get_all_fig_managers() if isinstance(manager, FigureManager))
     open_figures = {id(manager.canvas.figure) for manager in managers}
-    for figure in {id(figure): figure for figure in _figures(value, LEVELS)}.values():
+    for figure in {id(figure): figure for figure in _instances(value, Figure)}.values():
         if id(figure) not in open_figures:
             _publish(figure, None)
 
@@ -115,9 +111,9 @@ def _parts(value: object) -> Sequence[object]:
     return ()
 
 
-def _figures(value: object, levels: int) -> Iterator[Figure]:
-    if isinstance(value, Figure):
+def _instances(value: object, kind: type, levels: int = LEVELS) -> Iterator[object]:
+    if issubclass(type(value), kind):
         yield value
     elif levels > 0:
         for part in _parts(value):
-            yield from _figures(part, levels - 1)
+            yield from _instances(part, kind, levels - 1)

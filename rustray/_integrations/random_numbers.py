@@ -98,10 +98,8 @@ def state_of(generator: Any) -> object:
     match _kind(generator):
         case "random", _:
             return generator.getstate()
-        case "torch", _:
+        case ("torch", _) | (_, "RandomState"):
             return dump_state(generator)
-        case _, "RandomState":
-            return pickle.dumps(generator.get_state(legacy=False))
     return pickle.dumps(generator.bit_generator.state), getattr(_sequence(generator), "n_children_spawned", 0)
 
 
@@ -175,16 +173,8 @@ def twister_state(generator: Any) -> tuple[int, ...] | None:
 
 def _spent_word(generator: Any) -> int | None:
     """Return the first word of a Mersenne Twister. Return None if it is the next number, or for another algorithm."""
-    match _kind(generator)[0]:
-        case "random":
-            *words, position = generator.getstate()[1]
-            return int(words[0]) if position else None
-        case "numpy":
-            state = generator.get_state(legacy=False)
-            is_spent = state["bit_generator"] == "MT19937" and state["state"]["pos"]
-            return int(state["state"]["key"][0]) if is_spent else None
-    data = dump_state(generator)
-    return int.from_bytes(data[_TORCH_WORD], sys.byteorder) if len(data) == _TORCH_BYTES else None
+    state = twister_state(generator)
+    return state[0] if state and state[-1] else None
 
 
 def _set_spent_word(generator: Any, word: int) -> None:

@@ -27,18 +27,9 @@ _adapted: list[str] = []
 """The libraries that tasks have imported. A Dask worker adapts them again for its next program."""
 
 
-def install(
-    publish: Callable[..., None],
-    send_record: Callable[[str], bool],
-    current_task: Callable[[], object],
-    is_in_map: Callable[[], bool],
-) -> None:
-    """Call this in each worker and warm zygote. `host` describes the parameters."""
+def install() -> None:
+    """Call this in each worker and warm zygote, after the functions of `host` are set."""
     host.is_worker = True
-    host.publish = publish
-    host.current_task = current_task
-    host.is_in_map = is_in_map
-    host.send_record = send_record
     for name, value in _VARIABLES.items():
         if name not in os.environ:
             patches.set_item("os.environ", os.environ, name, value)
@@ -128,9 +119,7 @@ class AfterImport:
         call = self._calls.get(name)
         if call is None:
             return None
-        finders = patches.finders_after(self)
-        specs = (finder.find_spec(name, path, target) for finder in finders)
-        spec = next(filter(None, specs), None)
+        spec = patches.spec_after(self, name, path, target)
         if spec is not None and spec.loader is not None:
             load = spec.loader.exec_module
 
@@ -139,5 +128,5 @@ class AfterImport:
                 if self._calls.pop(name, None) is not None:
                     call()
 
-            spec.loader.exec_module = exec_module
+            spec.loader.exec_module = exec_module  # type: ignore[method-assign]
         return spec

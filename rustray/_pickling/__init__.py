@@ -26,15 +26,15 @@ from rustray._base.errors import DeserializationError, RuntimeEnvSetupError, Ser
 from rustray._base.model.atoms import PRIMITIVES
 from rustray._base.model.durable import VersionInfo
 from rustray._base.system import bytecode
-from rustray._integrations import host
 from rustray._pickling.hooks import (
-    CommonArray,
+    OnArrival,
     collecting,
     deregister_serializer,
     is_bare_array,
     is_common,
     note_ref,
     on_ref_pickled_outside,
+    reduce_common,
     reducers,
     register_serializer,
 )
@@ -96,7 +96,8 @@ def serialize(value: object, name: str = "value", dumps: Callable[..., bytes] | 
         return _new(Packed, (_dumps(value, 5), (), ()))
     buffers: list[pickle.PickleBuffer] = []
     if is_bare_array(value, kind) and kind not in reducers and is_common(value):
-        data = _dumps(CommonArray(value), 5, buffer_callback=buffers.append)
+        create, arguments = reduce_common(value)
+        data = _dumps(OnArrival(create, *arguments), 5, buffer_callback=buffers.append)
         return _new(Packed, (data, [buffer.raw() for buffer in buffers], ()))
     return serialize_with(dumps or _by_value_dumps or preload(), value, name)
 
@@ -226,7 +227,7 @@ def _by_parameter(
         names = [
             parameter.name
             for parameter in lazy_signature(function).parameters.values()
-            if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
+            if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD
         ]
     except (TypeError, ValueError):  # a compiled function without a signature
         names = []
@@ -252,13 +253,9 @@ def deserialization_error(error: Exception) -> Exception:
     elif isinstance(error, ModuleNotFoundError):
         advice = (
             f"Module {error.name!r} cannot be imported in this process. Install its package in the environment of the "
-            "workers."
+            "workers. An ssh:// server does not get the packages that only conda has. Install them in an environment "
+            "there, and give its Python: --python PATH."
         )
-        if not host.is_on_engine:
-            advice += (
-                " An ssh:// server does not get the packages that only conda has. Install them in an environment "
-                "there, and give its Python: --python PATH."
-            )
     elif isinstance(error, (AttributeError, ImportError)):
         advice = (
             "This process has another version of a module than the sender. If you have edited the module, call "

@@ -122,10 +122,10 @@ class _LastPickle:
     def use(self, cls: type, snapshot: StateKey) -> bytes:
         """Return the pickle of a class whose present state is `snapshot`."""
         if not self.is_valid(snapshot):
-            from rustray._pickling.pickler import dumps_class
+            from rustray._pickling.pickler import CompletePickler, dumps
 
             with noted_code as self.local_code:
-                self.packed = dumps_class(cls)
+                self.packed = dumps(cls, pickler=CompletePickler)
             self.snapshot = snapshot
             self.edits = _edits
         if noted_code.found is not None:

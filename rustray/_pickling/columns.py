@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from rustray._base.model.atoms import PRIMITIVES
 from rustray._integrations import class_name
-from rustray._pickling.hashing import fast_hash
+from rustray._pickling.hashing import fast_digest
 
 LONG_ITEMS = 1000
 """From this length, a container of numbers and strings is compared by identity, which is faster than its hash."""
@@ -40,7 +40,7 @@ class Column:
 
     @functools.cached_property
     def _content(self) -> bytes:
-        return _digest(pickle.dumps(self._primitives))
+        return fast_digest(pickle.dumps(self._primitives))
 
 
 _by_addresses: WeakValueDictionary[bytes, Column] = WeakValueDictionary()
@@ -56,16 +56,10 @@ def reduce_column(array: Any, columns: list[Column]) -> tuple[object, ...]:
 
     The caller must keep `columns` with the hash, and compare both.
     """
-    column = _by_addresses.get(_digest(array.ravel().tobytes()))
+    column = _by_addresses.get(fast_digest(array.ravel().tobytes()))
     if column is None:
         items = array.flatten()  # a copy, which no other thread can change between the next two reads
-        column = _by_addresses[_digest(items.tobytes())] = Column(items.tolist())
+        column = _by_addresses[fast_digest(items.tobytes())] = Column(items.tolist())
     columns.append(column)
     # As the state of the pickle, the other items may refer back to the array.
     return int, (array.dtype, array.shape, array.flags.fnc), column.others.copy()
-
-
-def _digest(data: bytes) -> bytes:
-    result = fast_hash()
-    result.update(data)
-    return result.digest()

@@ -223,8 +223,7 @@ def _explicit_names(text: str) -> set[str]:
 def _parse(text: str) -> list[ast.AST]:
     """Return the nodes of an expression, or [] for any other text."""
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
+        with warnings.catch_warnings(action="ignore"):
             return list(ast.walk(ast.parse(text.strip(), mode="eval")))
     except (SyntaxError, ValueError, RecursionError, MemoryError):
         return []
@@ -247,19 +246,17 @@ def _texts(code: CodeType) -> Iterator[str]:
 
 def _names_in_classes(code: CodeType) -> Iterator[str]:
     """Yield the global names that the bodies of the classes inside this code read. cloudpickle misses them."""
-    if not code.co_flags & inspect.CO_OPTIMIZED:
-        assigned = {"__name__"}
-        for instruction in dis.get_instructions(code):
-            if instruction.opname == "STORE_NAME":
-                assigned.add(instruction.argval)
-            elif instruction.opname == "LOAD_NAME" and instruction.argval not in assigned:
-                yield instruction.argval
-    elif "__classdict__" in code.co_freevars:  # annotations and type parameters inside a class
-        instructions = dis.get_instructions(code)
-        yield from (step.argval for step in instructions if step.opname == "LOAD_FROM_DICT_OR_GLOBALS")
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _names_in_classes(constant)
+    for part in with_inner(code):
+        if not part.co_flags & inspect.CO_OPTIMIZED:
+            assigned = {"__name__"}
+            for instruction in dis.get_instructions(part):
+                if instruction.opname == "STORE_NAME":
+                    assigned.add(instruction.argval)
+                elif instruction.opname == "LOAD_NAME" and instruction.argval not in assigned:
+                    yield instruction.argval
+        elif "__classdict__" in part.co_freevars:  # annotations and type parameters inside a class
+            instructions = dis.get_instructions(part)
+            yield from (step.argval for step in instructions if step.opname == "LOAD_FROM_DICT_OR_GLOBALS")
 
 
 def with_inner(code: CodeType) -> Iterator[CodeType]:

@@ -23,3 +23,11 @@ try:
     from xxhash import xxh3_128 as fast_hash
 except ImportError:  # Ray and Dask workers do not have our dependencies
     fast_hash = portable_hash
+
+
+def fast_digest(*parts: bytes | memoryview) -> bytes:
+    """Return the `fast_hash` of the joined parts."""
+    content = fast_hash()
+    for part in parts:
+        content.update(part)
+    return content.digest()

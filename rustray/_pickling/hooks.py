@@ -130,7 +130,7 @@ def writable_map(array: np.ndarray) -> np.memmap | None:
     return None
 
 
-def reduce_common(array: Any) -> tuple[object, ...]:
+def reduce_common(array: Any) -> tuple[Any, ...]:
     """Do the same as `array.__reduce__`, but the receiver needs 2 instead of 5 microseconds."""
     order = "C" if array.flags.c_contiguous else "F"
     return type(array), (array.shape, array.dtype.str, PickleBuffer(array), 0, None, order)
@@ -140,22 +140,11 @@ class OnArrival:
     """Becomes ``function(*args)`` when it is unpickled."""
 
     def __init__(self, function: Callable[..., object], *args: object) -> None:
-        self._reduced = function, args
+        self.function = function
+        self.args = args
 
     def __reduce__(self) -> tuple[object, ...]:
-        return self._reduced
-
-
-class CommonArray:
-    """Pickles an array with `reduce_common`. The receiver gets the array itself."""
-
-    __slots__ = ("_array",)
-
-    def __init__(self, array: np.ndarray) -> None:
-        self._array = array
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return reduce_common(self._array)
+        return self.function, self.args
 
 
 def repeats_memory(array: np.ndarray) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar
+from dataclasses import dataclass
 from types import FunctionType
 from typing import Any, TypeVar
 
@@ -41,12 +42,12 @@ class SentNamespaces:
         globals_ref[id(variables)] = OnArrival(_find_namespace, id(variables), module)
 
 
+@dataclass(eq=False)
 class PoolCode:
     """The value of a pool's snapshot. A worker gets the dict `code`, whose functions use the worker's namespaces."""
 
-    def __init__(self, code: dict[int, Any], namespaces: SentNamespaces) -> None:
-        self.code = code
-        self.namespaces = namespaces
+    code: dict[int, Any]
+    namespaces: SentNamespaces
 
     def __reduce__(self) -> tuple[object, ...]:
         return dict, (self.code,)

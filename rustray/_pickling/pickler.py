@@ -18,7 +18,7 @@ import pickle
 import sys
 import typing
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from io import BytesIO, TextIOWrapper
 from types import CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Protocol
@@ -317,6 +317,26 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return reduce_settings(value) or NotImplemented
         return reduce_generator(value) if kind.__name__ in RANDOM_CLASSES else NotImplemented
 
+    def _reduce_sharing(self, function: FunctionType, known: Container[str] | None) -> object:
+        """Reduce a function that gets the globals of the receiver. cloudpickle would write its variables into them.
+
+        It brings the variables that are not `known`, or none if this is None. `_add_globals` must set `_sent`.
+        """
+        if self.globals_ref is None:
+            self.globals_ref = {}
+            self._cells = {}
+        self.globals_ref[id(function.__globals__)] = OnArrival(globals_of_receiver)
+        self._sent: dict[str, object] | None = None
+        reduced: Any = ByValuePickler.reducer_override(self, function)
+        if self._sent is None:  # a function for lazy annotations has its own reducer
+            return reduced
+        brought = {}
+        if known is not None:
+            brought = {name: value for name, value in self._sent.items() if name not in known}
+        self._sent.clear()
+        make, arguments, state, items, pairs, set_state = reduced
+        return make, arguments, (set_state, state, brought), items, pairs, fill_function
+
     def _reduce_imported(self, value: object) -> Reduced | None:
         """Keep the identity of a marker or a class that the import of a local module has created."""
         node = origins.nodes.get(id(value))
@@ -365,8 +385,7 @@ def can_be_pickled(value: object) -> bool:
 
 def may_read(value: object, shared: SharedGlobals, names: frozenset[str]) -> bool:
     """Return whether the code in a value may read one of these global variables, also through other variables."""
-    pickler = ByValuePickler(SimpleNamespace(write=id), 5, buffer_callback=lambda _buffer: None)
-    pickler.has_complete_classes = True
+    pickler = CompletePickler(SimpleNamespace(write=id), 5, buffer_callback=lambda _buffer: None)
     try:
         with collecting():
             pickler.dump(value)
@@ -392,12 +411,10 @@ def _note_local(code: Any, found: set[object]) -> None:
         found.update(local.module for name, _members in imports if (local := modules.find(name)))
 
 
-def dumps_class(cls: type) -> bytes:
-    out = BytesIO()
-    pickler = ByValuePickler(out, 5)
-    pickler.has_complete_classes = True
-    pickler.dump(cls)
-    return out.getvalue()
+class CompletePickler(ByValuePickler):
+    """Pickles each class anew, and does not use its last pickle."""
+
+    has_complete_classes = True
 
 
 class ErrorPickler(ByValuePickler):
@@ -445,7 +462,10 @@ class DigestPickler(ByValuePickler):
 
     def __init__(self, digest: _Hash) -> None:
         pickle.Pickler.__init__(
-            self, _HashWriter(digest), 5, buffer_callback=lambda buffer: digest.update(buffer.raw())
+            self,
+            SimpleNamespace(write=digest.update),
+            5,
+            buffer_callback=lambda buffer: digest.update(buffer.raw()),
         )
 
     def reducer_override(self, value: Any) -> object:
@@ -461,11 +481,6 @@ class DigestPickler(ByValuePickler):
 class _TrialPickler(DigestPickler):
     def _sends_mentioned(self, value: object) -> bool:
         return False  # functions may name each other
-
-
-class _HashWriter:
-    def __init__(self, digest: _Hash) -> None:
-        self.write = digest.update
 
 
 MAX_REMEMBERED = 1000
@@ -512,11 +527,6 @@ class Series:
         return self._sharing_classes[cls]
 
     @staticmethod
-    def of_existing_values() -> Series:
-        """Return a series for values between which none of the user's code runs, such as the items of a list."""
-        return Series(is_fixed=lambda _cls: True)
-
-    @staticmethod
     def of_results() -> Series:
         """Return a series for the results of elements. The program ignores their changes of its classes anyway."""
         return Series(is_fixed=is_received)
@@ -558,7 +568,6 @@ class SeriesPickler(ByValuePickler):
     """Pickles one value of a `Series`."""
 
     series: Series
-    _sent: dict[str, object] | None
     """The global variables in the reduced form of the last function."""
 
     def reducer_override(self, value: Any) -> object:
@@ -571,7 +580,7 @@ class SeriesPickler(ByValuePickler):
         elif kind not in reducers and kind not in copyreg.dispatch_table and id(value) not in origins.nodes:
             return reducer(value)
         if kind is FunctionType and series.shared is not None and series.shared.includes(value):
-            return self._reduce_sharing(value, series.shared)
+            return self._reduce_sharing(value, series.shared.known)
         if issubclass(kind, type) and series.shares_class(value):
             return reduce_class(value, complete=True)  # in its last pickle, the methods have copies
         reduced = super().reducer_override(value)
@@ -586,22 +595,6 @@ class SeriesPickler(ByValuePickler):
             if kind in series.reducers:
                 return series.reducers[kind](value)
         return reduced
-
-    def _reduce_sharing(self, function: FunctionType, shared: SharedGlobals) -> object:
-        if self.globals_ref is None:
-            self.globals_ref = {}
-            self._cells = {}
-        self.globals_ref[id(function.__globals__)] = OnArrival(globals_of_receiver)
-        self._sent = None
-        reduced: Any = super().reducer_override(function)
-        if self._sent is None:  # a function for lazy annotations has its own reducer
-            return reduced
-        brought = {}
-        if shared.known is not None:
-            brought = {name: value for name, value in self._sent.items() if name not in shared.known}
-        self._sent.clear()
-        make, arguments, state, items, pairs, set_state = reduced
-        return make, arguments, (set_state, state, brought), items, pairs, fill_function
 
     def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
         super()._add_globals(function, sent)

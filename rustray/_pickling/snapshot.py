@@ -16,6 +16,7 @@ import os
 import pickle
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from types import CodeType, FunctionType, ModuleType
@@ -30,7 +31,7 @@ from rustray._pickling import Packed, classes, modules, nans
 from rustray._pickling.bindings import NUMBA_FUNCTION, Bindings, is_code
 from rustray._pickling.changes import content_hash, is_large_container
 from rustray._pickling.copies import CodeSnapshot, find_workspace_globals, variables_of
-from rustray._pickling.hashing import fast_hash
+from rustray._pickling.hashing import fast_digest
 from rustray._pickling.hooks import OnArrival, collecting, note_ref
 from rustray._pickling.large_variables import CHANGING_NAMES
 from rustray._pickling.local_modules import baseline, importer, origins, turns
@@ -50,7 +51,6 @@ from rustray._pickling.pickler import PER_WORKER, remember_reducer
 from rustray._pickling.pieces import NotBuiltin, PiecePickler, pieces_of
 from rustray._pickling.random_generators import GeneratorSearch
 from rustray._pickling.setup_values import has_setup_values, reduce_setup_value
-from rustray._pickling.shared_globals import fill_function, globals_of_receiver
 
 SMALL_BUFFER_BYTES = 64 << 10
 """A smaller array in an edit is copied, so that a worker can keep the edit without the object store."""
@@ -107,12 +107,12 @@ class Overlay(dict[str, object]):
         self.modules = modules
 
 
+@dataclass(eq=False)
 class EditedClass:
     """Arrives as `cls`. The functions of the `notebook` get the global variables of a `shared_globals.Receiver`."""
 
-    def __init__(self, cls: type, notebook: dict[str, object]) -> None:
-        self.cls = cls
-        self.notebook = notebook
+    cls: type
+    notebook: dict[str, object]
 
     def __reduce__(self) -> tuple[object, ...]:
         return operator.getitem, ([self.cls], 0)
@@ -252,7 +252,8 @@ class _Attempt:
             edits.dump_edits(selection.sent)
         for ref in edits.refs:
             note_ref(ref)
-        values = _ValuePickler(self, scope, changes, shared=edits.shared)
+        values = _ValuePickler(self, scope, changes)
+        values.shared = edits.shared
         self._dump_value(values)
 
         def start(bindings: Bindings) -> None:
@@ -397,24 +398,12 @@ class _Pickler(PiecePickler):
             elif value.__globals__ is self._overlay.notebook:
                 self.globals_ref[key] = OnArrival(find_workspace_globals)
             elif value.__globals__ is self._attempt.edited_globals:
-                self.globals_ref[key] = OnArrival(globals_of_receiver)
-                return self._reduce_edited(value)
+                return self._reduce_sharing(value, known=())  # the actor is running
             elif self.namespaces is not None:
                 self.namespaces.share(value, self.globals_ref)
             elif type(self.globals_ref.get(key)) is OnArrival:
                 del self.globals_ref[key]
         return super().reducer_override(value)
-
-    def _reduce_edited(self, function: FunctionType) -> object:
-        """cloudpickle would write the variables of the function into the dict of an actor that is running."""
-        self._sent: dict[str, object] | None = None
-        reduced: Any = super().reducer_override(function)
-        if self._sent is None:  # a function for lazy annotations has its own reducer
-            return reduced
-        brought = self._sent.copy()
-        self._sent.clear()
-        make, arguments, state, items, pairs, set_state = reduced
-        return make, arguments, (set_state, state, brought), items, pairs, fill_function
 
     def _reduce_numba_function(self, function: object) -> object:
         bindings = Bindings()
@@ -541,28 +530,21 @@ class _EditPickler(_ReferencePickler):
 
     def digest(self, cleared_at: int) -> bytes:
         """Return `PackedModules.digest`."""
-        digest = fast_hash()
-        digest.update(cleared_at.to_bytes(8))
-        for part in (*self.pieces(), *self.buffers, *pieces_of(self.flat.file)):
-            digest.update(part.raw())
-        return digest.digest()
+        parts = *self.pieces(), *self.buffers, *pieces_of(self.flat.file)
+        return fast_digest(cleared_at.to_bytes(8), *(part.raw() for part in parts))
 
 
 class _ValuePickler(_ReferencePickler):
     """`shared` comes from the pickler of the edits."""
 
-    def __init__(
-        self, attempt: _Attempt, scope: Scope, changes: ScopeChanges, shared: dict[int, tuple[int, Any]]
-    ) -> None:
-        super().__init__(attempt, scope, changes)
-        self._shared = shared
+    shared: dict[int, tuple[int, Any]]
 
     def persistent_id(self, value: object) -> object:
         if type(value) in ATOMS:
             return nans.module_of(value) if value != value else None
-        if id(value) in self._shared and type(value) is not tuple:
+        if id(value) in self.shared and type(value) is not tuple:
             self.code.append(value)
-            return self._shared[id(value)][0]
+            return self.shared[id(value)][0]
         return super().persistent_id(value)
 
     def _refer_to(self, node: ObjectNode) -> object:

@@ -86,10 +86,7 @@ class PoolProcess:
             name_process(name, number)
 
     def start(self, initializer: CallChunk) -> None:
-        self._run(initializer, is_initializer=True)
-
-    def run(self, chunk: CallChunk) -> ChunkResult:
-        return self._run(chunk, is_initializer=False)
+        self.run(initializer, is_initializer=True)
 
     def exit(self) -> None:
         """Run the exit functions. The process ends after this call."""
@@ -100,7 +97,7 @@ class PoolProcess:
         request.start()
         request.join()
 
-    def _run(self, chunk: CallChunk, *, is_initializer: bool) -> ChunkResult:
+    def run(self, chunk: CallChunk, *, is_initializer: bool = False) -> ChunkResult:
         try:
             with _command_line(self._argv):
                 return _run_chunk(chunk, self._variables, is_initializer=is_initializer)
@@ -195,6 +192,5 @@ def _load(
     for id_in_driver, generator in (*in_function, *in_calls):
         if id_in_driver in chunk.seeds:
             streams.append((generator, chunk.seeds[id_in_driver]))
-    if chunk.function is None:
-        return [(own_function, args, dict(keywords)) for own_function, args, keywords in rows], streams, began
-    return [(function, args, dict(keywords)) for _none, args, keywords in rows], streams, began  # type: ignore[misc]
+    calls = [(function if own is None else own, args, dict(keywords)) for own, args, keywords in rows]
+    return calls, streams, began  # type: ignore[return-value]

@@ -90,6 +90,7 @@ class ConcurrentCalls(ABC):
         return task
 
     def end_by(self, end: Exit, task: Running) -> None:
+        """A call has ended the actor. Finish the running calls and drop the waiting ones."""
         self.host.output.end_of(task)
         if end.code == 0:
             self.host.end(end.text)  # before the caller can make another call
@@ -103,7 +104,10 @@ class ConcurrentCalls(ABC):
             failure = TaskFailure(error_packing.pack_system_error(error), is_intended=True)
             task.channel.answer(TaskAnswer(task.number, failure), 0.0)
         task.channel.flush()
-        self.host.end_by(end)
+        if end.code:
+            self.host.exit_soon(end.code)
+        else:
+            self.host.on_finished()
 
 
 class ActorHost:
@@ -141,7 +145,7 @@ class ActorHost:
         self._send = send
         self._enter = enter
         self._leave = leave
-        self._exit_soon = exit_soon
+        self.exit_soon = exit_soon
         self.id = actor
         self.spec = spec
         self.name: str = spec["name"]
@@ -291,6 +295,7 @@ class ActorHost:
     def answer_cancelled(self, channel: Submitter, call: Call) -> None:
         channel.answer(TaskAnswer(call.number, cancellation(call_name(self.name, call.method))), 0.0)
         channel.flush()
+        self.on_finished()
 
     def concurrent(self) -> list[Running]:
         """Return the running calls that are not in the main thread."""
@@ -313,13 +318,6 @@ class ActorHost:
         self._leave_if_idle()
         return True
 
-    def end_by(self, end: Exit) -> None:
-        """A concurrent call has ended the actor. Finish the running calls and drop the waiting ones."""
-        if end.code:
-            self._exit_soon(end.code)
-            return
-        self.on_finished()
-
     def end(self, text: str) -> None:
         """Start no further calls, because a concurrent call has ended the actor."""
         assert self._calls is not None
@@ -337,13 +335,13 @@ class ActorHost:
             self.end(text)
         elif threading.current_thread() is not threading.main_thread():
             self._send(ActorEnded(self.id, text))
-            self._exit_soon(0)
+            self.exit_soon(0)
 
     def _leave_if_idle(self) -> None:
         with self._lock:
             idle = self.phase is not ActorPhase.SERVING and self._constructed and self._unfinished == 0
         if idle:
-            self._exit_soon(0)
+            self.exit_soon(0)
 
     def leave(self, end: Exit) -> NoReturn:
         """End the process now. With status 0, the actor is not restarted, as in Ray. Only for the main thread."""
@@ -411,7 +409,6 @@ class Threads(ConcurrentCalls):
         if not future.cancel():
             return False
         self.host.answer_cancelled(channel, call)
-        self.host.on_finished()
         return True
 
     def drop_waiting(self) -> int:

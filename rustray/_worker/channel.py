@@ -40,7 +40,7 @@ from rustray._base.wire.messages.tasks import (
 from rustray._base.wire.page import LeasePage
 from rustray._client.objects import ObjectRef
 from rustray._client.process_context import UNCHANGED, Changes
-from rustray._client.records import Entry, Running, WorkerHooks
+from rustray._client.records import Entry, OutputChannel, Running, WorkerHooks
 from rustray._console.repeated_warnings import warning_category
 from rustray._console.transcript import STREAMS
 
@@ -55,18 +55,8 @@ LINES_PER_S = 100.0
 """Limits for lines that are sent immediately, to show what preceded a crash. Further lines are sent in batches."""
 
 
-class Submitter(Protocol):
-    """Takes the results of tasks to the process that has submitted them: a `ResultSender`, or the channel of an engine.
-
-    It is also an `OutputChannel`.
-    """
-
-    client: ClientNumber
-    lease: int
-    resources: dict[str, float]
-
-    def notify(self, number: int, notice: Notice) -> None: ...
-    def flush(self) -> None: ...
+class Submitter(OutputChannel, Protocol):
+    """Takes the results of tasks to their submitter: a `ResultSender`, or the channel of an engine."""
 
     def hold(self, entries: Sequence[Entry]) -> None:
         """Keep these objects for the submitter. The next result refers to them."""
@@ -267,13 +257,10 @@ class Inbox(Waiters):
     def return_tasks(self, channel: ResultSender | None) -> None:
         """Return the tasks of `channel` to their submitter. With None, return all tasks."""
         returned: dict[ResultSender, list[int]] = {}
-        for sender, task in self._remove(lambda sender: channel is None or sender is channel):
+        for sender, task in self.remove(channel):
             returned.setdefault(sender, []).append(task.number)
         for sender, numbers in returned.items():
             sender.send(TasksReturned(numbers))
-
-    def drop(self, channel: ResultSender) -> None:
-        self._remove(lambda sender: sender is channel)
 
     def retry(self, channel: ResultSender, call: Call, has_other_callers: bool) -> None:
         """Queue a call again, before the later calls of its caller. Other callers go first, since it may need them."""
@@ -281,15 +268,16 @@ class Inbox(Waiters):
             if not has_other_callers:
                 self.queue.appendleft((channel, call))
                 return
-            later = self._remove(lambda sender: sender is channel)
+            later = self.remove(channel)
             self.queue.extend([(channel, call), *later])
 
-    def _remove(self, selects: Callable[[ResultSender], bool]) -> list[tuple[ResultSender, Call]]:
+    def remove(self, channel: ResultSender | None) -> list[tuple[ResultSender, Call]]:
+        """Remove and return the calls of `channel`. With None, remove all calls."""
         with self.lock:
             items = list(self.queue)
             self.queue.clear()
-            self.queue.extend((channel, call) for channel, call in items if not selects(channel))
-        return [(channel, call) for channel, call in items if selects(channel)]
+            self.queue.extend(item for item in items if channel not in (None, item[0]))
+        return [item for item in items if channel in (None, item[0])]
 
     def take_out(self, channel: ResultSender, number: int) -> Call | None:
         """Remove one task and return it. Return None if it has started."""

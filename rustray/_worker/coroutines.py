@@ -127,7 +127,6 @@ class _Group:
         waiting = self._waiting.pop(key, None)
         if waiting is not None:
             self._host.answer_cancelled(channel, waiting)
-            self._host.on_finished()
         elif key in self.tasks:
             self._calls.running[key].is_cancelled = True
             self.tasks[key].cancel()

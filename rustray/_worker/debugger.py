@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import io
 import pdb
 import threading
@@ -19,7 +18,7 @@ from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._client.records import Running
 from rustray._worker.channel import running
 from rustray._worker.output import TaskOutput
-from rustray._worker.time_limits import current_frames
+from rustray._worker.time_limits import current_frames, raise_in_thread
 
 RETRY_S = 0.1
 
@@ -88,8 +87,7 @@ class Debugger(pdb.Pdb):
                     next((file for file in files if not is_standard_file(file)), __file__)
                 ):
                     self._threads.discard(thread)
-                    kind = ctypes.py_object(KeyboardInterrupt)
-                    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), kind)
+                    raise_in_thread(thread)
                 else:
                     time.sleep(RETRY_S)
 

@@ -88,13 +88,14 @@ class TaskFiles(Protocol):
     def after_task(self, task: Running) -> None: ...
 
 
+@dataclass(eq=False)
 class ArgumentLost(BaseException):
     """An argument must be created again. The task that does this may need the resources of the present task."""
 
-    def __init__(self, oid: bytes) -> None:
-        self.oid = oid
+    oid: bytes
 
 
+@dataclass(eq=False)
 class PartialFailure(BaseException):
     """Ends a failed task that can still return some of its results.
 
@@ -106,11 +107,11 @@ class PartialFailure(BaseException):
         The results by index.
     """
 
-    def __init__(self, error: BaseException, values: dict[int, object]) -> None:
-        self.error = error
-        self.values = values
+    error: BaseException
+    values: dict[int, object]
 
 
+@dataclass(eq=False)
 class Exit(BaseException):
     """Ends this worker process after the running task.
 
@@ -124,10 +125,9 @@ class Exit(BaseException):
         The result of the task. Without a result, a task is lost with the worker, and an actor's call fails.
     """
 
-    def __init__(self, text: str, code: int, answer: TaskAnswer | None = None) -> None:
-        self.text = text
-        self.code = code
-        self.answer = answer
+    text: str
+    code: int
+    answer: TaskAnswer | None = None
 
     def without_traceback(self) -> Exit:
         """Return a copy without traceback and context. Their frames would keep the user's objects."""

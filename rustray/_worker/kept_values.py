@@ -51,10 +51,7 @@ Variables = dict[str, Any]
 
 
 class _Writer(pickle.Pickler):
-    replace: Callable[[object], int | None]
-
-    def persistent_id(self, part: object) -> int | None:
-        return self.replace(part)
+    """In some versions of Python, only an instance of a subclass can get its own `persistent_id`."""
 
 
 class NotKept:
@@ -162,7 +159,7 @@ class KeptVariables:
         file = io.BytesIO()
         buffers = list[pickle.PickleBuffer]()
         writer = _Writer(file, 5, buffer_callback=buffers.append)
-        writer.replace = replace
+        writer.persistent_id = replace  # type: ignore[method-assign]
         writer.dump(value)
         if (size := file.tell() + sum(buffer.raw().nbytes for buffer in buffers)) > budget:
             raise MemoryError

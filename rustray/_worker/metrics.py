@@ -113,7 +113,7 @@ class RunMetrics:
         enough to set `last` and to append its run time here, which is faster than `end`."""
         self._send = send
         self._functions: dict[str, _FunctionRuns] = {}
-        self._events: deque[tuple[float, float, str, str, int, int, str]] = deque()
+        self._events: deque[FinishedTask] = deque()
         self._space = EVENTS
         self._ended = self._ended_reported = 0
         self._cpu = 0.0
@@ -176,14 +176,15 @@ class RunMetrics:
             else:
                 outcome = OK
             self._events.append(
-                (
-                    time.time() - spent,
-                    spent,
-                    name,
-                    outcome,
-                    client,
-                    number,
-                    input,
+                FinishedTask(
+                    start=time.time() - spent,
+                    seconds=spent,
+                    node="",
+                    pid=0,
+                    function=name,
+                    outcome=outcome,
+                    task=_task_id(client, number),
+                    input=input,
                 )
             )
         elif name not in self.quick:
@@ -231,21 +232,7 @@ class RunMetrics:
         self._charge_cpu()
         self._measure_memory()
         self._ended_reported += ended
-        events = []
-        for _ in range(len(self._events)):
-            start, spent, name, outcome, client, number, text = self._events.popleft()
-            events.append(
-                FinishedTask(
-                    start=start,
-                    seconds=spent,
-                    node="",
-                    pid=0,
-                    function=name,
-                    outcome=outcome,
-                    task=_task_id(client, number),
-                    input=text,
-                )
-            )
+        events = [self._events.popleft() for _ in range(len(self._events))]
         self._space = EVENTS
         self.quick = {}
         rows = []

@@ -25,7 +25,7 @@ from rustray._base.system.modules import imported
 from rustray._base.wire.messages.tasks import Logged, Notice, Printed
 from rustray._client.records import OutputChannel, Running, Task
 from rustray._console.transcript import UNENDED, OutputLimit, counted
-from rustray._integrations import worker_setup
+from rustray._integrations import host, worker_setup
 from rustray._integrations.program_output import ProgramPipe
 from rustray._worker import displays
 from rustray._worker.channel import running
@@ -184,11 +184,8 @@ class TaskStream(io.TextIOBase):
     def flush(self) -> None:
         task = running.get() or self.main_task()
         if task is not None:
-            self.flush_of(task)
-
-    def flush_of(self, task: Running) -> None:
-        self.send_open_line(task)
-        task.channel.flush()
+            self.send_open_line(task)
+            task.channel.flush()
 
     def send_open_line(self, task: Running) -> None:
         with _output_lock:
@@ -282,12 +279,11 @@ class TaskOutput:
         patches.replace(sys, "stdout", self._streams[0])
         patches.replace(sys, "stderr", self._streams[1])
         unbuffer_c_output()
-        worker_setup.install(
-            publish=self.publish,
-            send_record=self.log,
-            current_task=running.get,
-            is_in_map=self._is_in_map,
-        )
+        host.publish = self.publish
+        host.send_record = self.log
+        host.current_task = running.get
+        host.is_in_map = self._is_in_map
+        worker_setup.install()
 
     def pipe_programs(self) -> None:
         """Call this in each worker. A warm zygote must not, because its forks would share the pipe."""
@@ -346,7 +342,7 @@ class TaskOutput:
         self._streams[0].send_log(task)
         for stream in self._streams:
             stream.make_way(task)
-            stream.flush_of(task)
+            stream.send_open_line(task)
         self._send(kind, content, task)
 
     def log(self, record: str) -> bool:

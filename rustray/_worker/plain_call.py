@@ -1,7 +1,7 @@
 """Lets programs without RustRay, or without Python, send values and code to a cluster.
 
 The gRPC service receives pickles, JSON texts and import paths. It must not load them, because that would run a user's
-code in the server. Instead, it wraps them in a `DeferredCall`. The worker that unpickles the `DeferredCall` makes the
+code in the server. Instead, it wraps them in an `OnArrival`. The worker that unpickles the `OnArrival` makes the
 call, and receives the value, function or class itself.
 """
 
@@ -10,23 +10,11 @@ from __future__ import annotations
 import importlib
 import json
 import pickle
-from collections.abc import Callable
 from typing import Any
 
 from rustray._api.actors import ActorClass
 from rustray._api.functions import RemoteFunction
 from rustray._base.model.options import ActorOptions
-
-
-class DeferredCall:
-    """Is pickled as a call of `function`, and unpickled as its result."""
-
-    def __init__(self, function: Callable[..., object], *args: object) -> None:
-        self.function = function
-        self.args = args
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return self.function, self.args
 
 
 def load_value(data: bytes, *buffers: Any) -> object:

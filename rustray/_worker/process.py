@@ -531,7 +531,7 @@ class Worker:
         calls = self._hooks.cancelled_calls
         self._hooks.cancelled_calls = {call for call in calls if call[0] != channel.client}
         if self._actor is None:
-            self._inbox.drop(channel)
+            self._inbox.remove(channel)
         else:  # its calls still run
             self._on_messages(channel, [channel.deposit])
             self._actor.cancel_abandoned()

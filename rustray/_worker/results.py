@@ -29,7 +29,7 @@ from rustray._base.wire.messages.tasks import (
 )
 from rustray._client.records import INLINE_LIMIT, Running, packed_size
 from rustray._client.session import Session
-from rustray._pickling.hashing import fast_hash
+from rustray._pickling.hashing import fast_digest
 from rustray._worker.channel import Submitter
 
 
@@ -82,7 +82,7 @@ class Results:
         self.count += 1
         if isinstance(returns, Streamed):
             packed = serialization.serialize(value, f"the result of {task.name}()")
-            self._digest = _extended(self._digest, packed)
+            self._digest = fast_digest(self._digest, packed.pickle, *packed.buffers)
             if position < returns.skip:
                 return self.count == returns.skip and self._digest != returns.digest
             result = self._result(packed, ids.make_stream_id(self._channel.client, task.number, position))
@@ -172,13 +172,3 @@ class Results:
         if entries:
             self._channel.hold(entries)
         return Pickled(packed.pickle, tuple(map(bytes, packed.buffers)), contains)
-
-
-def _extended(digest: bytes, packed: serialization.Packed) -> bytes:
-    """Return the hash of one more value after the values with this `digest`."""
-    extended = fast_hash()
-    extended.update(digest)
-    extended.update(packed.pickle)
-    for buffer in packed.buffers:
-        extended.update(buffer)
-    return extended.digest()

@@ -47,8 +47,8 @@ from rustray._cluster.grpc_api.session import (
     checked_lease,
     public_methods,
 )
+from rustray._pickling.hooks import OnArrival
 from rustray._worker import plain_call
-from rustray._worker.plain_call import DeferredCall
 
 log = logging.getLogger(__name__)
 
@@ -445,9 +445,9 @@ def _from_row(kind: Callable[..., T], row: Mapping[str, Any], **changed: Any) ->
 def code_of(code: pb.Code, kind: str) -> object:
     """Return the function or class of a request. `kind` names it in the error."""
     if code.HasField("pickle"):
-        return DeferredCall(plain_call.load_code, code.pickle)
+        return OnArrival(plain_call.load_code, code.pickle)
     if code.HasField("path"):
-        return DeferredCall(plain_call.import_code, code.path)
+        return OnArrival(plain_call.import_code, code.path)
     raise OptionError(f"The {kind} is missing. Give its pickle, or its path 'module:qualified.name'.")
 
 
@@ -469,9 +469,9 @@ def _argument(driver: DriverSession, value: pb.Value) -> object:
     kind = value.WhichOneof("kind")
     if kind == "pickle":
         buffers = map(pickle.PickleBuffer, value.pickle.buffers)
-        return DeferredCall(plain_call.load_value, value.pickle.data, *buffers)
+        return OnArrival(plain_call.load_value, value.pickle.data, *buffers)
     if kind == "json":
-        return DeferredCall(json.loads, value.json)
+        return OnArrival(json.loads, value.json)
     if kind == "ref":
         return driver.ref(value.ref)
     raise OptionError("An argument has no value. Give a pickle, a JSON text, or the id of an object.")

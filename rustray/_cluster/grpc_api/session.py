@@ -37,6 +37,7 @@ from rustray._client.records import Target
 from rustray._client.scheduling_classes import scheduling_class
 from rustray._client.session import Session
 from rustray._client.tasks import TaskTemplate
+from rustray._pickling.hooks import OnArrival
 from rustray._worker import plain_call
 
 CONNECT_TIMEOUT_S = 10.0
@@ -46,7 +47,7 @@ MAX_FUNCTIONS = 2_000
 """Maximum number of different functions of a session. A function with other options counts as a different function."""
 
 Arguments = tuple[list[object], dict[str, object]]
-"""Positional and keyword arguments. Each one is a `DeferredCall` or an ObjectRef."""
+"""Positional and keyword arguments. Each one is an `OnArrival` or an ObjectRef."""
 
 Parts = tuple[bytes | memoryview, Sequence[bytes | memoryview]]
 """A value as its pickle and its out-of-band buffers."""
@@ -290,7 +291,7 @@ def _as_list(submitted: ObjectRef | list[ObjectRef] | None) -> list[ObjectRef]:
 
 
 def _name_of(code: object) -> str:
-    if isinstance(code, plain_call.DeferredCall) and code.function is plain_call.import_code:
+    if isinstance(code, OnArrival) and code.function is plain_call.import_code:
         path = str(code.args[0])
         return path.rpartition(":")[2] or path
     return str(getattr(code, "__name__", "function"))

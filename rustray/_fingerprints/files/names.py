@@ -82,16 +82,10 @@ def declared_names(paths: Paths, groups: Iterable[Strings]) -> list[NamedPaths]:
     return names
 
 
-def input_names(paths: Paths, groups: Iterable[Strings]) -> list[NamedPaths]:
-    """Return what the strings of each input name."""
+def find_names(paths: Paths, groups: Iterable[Strings], is_input: bool = False) -> list[NamedPaths]:
+    """Return what each group of strings names. The strings are from inputs, or else from code and variables."""
     path_filter = _PathFilter(paths.folder)
-    return [_find(paths, path_filter, strings, is_input=True) for strings in groups]
-
-
-def code_names(paths: Paths, groups: Iterable[Strings]) -> list[NamedPaths]:
-    """Return what each group of strings from code and variables names."""
-    path_filter = _PathFilter(paths.folder)
-    return [_find(paths, path_filter, strings, is_input=False) for strings in groups]
+    return [_find(paths, path_filter, strings, is_input) for strings in groups]
 
 
 def _find(paths: Paths, path_filter: _PathFilter, strings: Strings, is_input: bool) -> NamedPaths:

@@ -26,10 +26,9 @@ from typing import Any, NamedTuple, TypeVar
 from rustray._fingerprints.files.listings import Survey, listings_of
 from rustray._fingerprints.files.names import (
     NamedPaths,
-    code_names,
     declared_names,
+    find_names,
     fixed_folder,
-    input_names,
 )
 from rustray._fingerprints.files.observer import FileReport, ImportedFiles, KeptFiles
 from rustray._fingerprints.files.ownership import ALL, Ownership, kind_of
@@ -161,7 +160,7 @@ class RunFiles:
         unobserved = {at: rest for at, element in enumerate(elements) if (rest := self._unobserved(element))}
         names: dict[int, NamedPaths] = {}
         if unobserved:
-            find = declared_names if self._is_declared else input_names
+            find = declared_names if self._is_declared else partial(find_names, is_input=True)
             results = yield partial(find, groups=list(unobserved.values()))
             names = dict(zip(unobserved, results, strict=True))
         for element in elements:
@@ -238,7 +237,7 @@ class RunFiles:
     def update(self, *, is_last: bool) -> Steps[None]:
         """Make `manifest` cover all elements so far. Names and folders get stamps once, and again at the end."""
         if self._strings and (self._names is None or is_last):
-            find = declared_names if self._is_declared else code_names
+            find = declared_names if self._is_declared else find_names
             (found,) = yield partial(find, groups=[self._strings])
             if self._names is not None:
                 found.files |= self._removed(self._names.files, found.files)
@@ -274,7 +273,7 @@ class RunFiles:
         """Return the data files among the possible outputs that compiled code or a program has written."""
         if not (self._possible_outputs and self._has_unseen_writes):
             return {}
-        (names,) = yield partial(code_names, groups=[self._possible_outputs])
+        (names,) = yield partial(find_names, groups=[self._possible_outputs])
         return {
             (Use.WRITTEN, path): stamp.value
             for (use, path), stamp in names.files.items()

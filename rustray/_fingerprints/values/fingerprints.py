@@ -37,7 +37,7 @@ from rustray._fingerprints.values.setup_keys import add_setup
 from rustray._fingerprints.values.texts import MAX_PATH, Strings
 from rustray._fingerprints.values.values import FEW_STRINGS, ValueHasher
 from rustray._integrations import Settings, class_name, duckdb
-from rustray._pickling.hashing import fast_hash
+from rustray._pickling.hashing import fast_digest, fast_hash
 from rustray._pickling.hooks import NUMPY_NUMBERS
 
 KEY_BYTES = 20
@@ -385,6 +385,4 @@ class _LoopInputHasher(_InputHasher):
         return Key(name.digest(), strings=tuple(strings))
 
     def _add_buffer(self, buffer: memoryview) -> None:
-        content = fast_hash()
-        content.update(buffer)
-        self._hash.update(content.digest())
+        self._hash.update(fast_digest(buffer))

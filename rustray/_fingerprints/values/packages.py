@@ -36,8 +36,9 @@ def is_large(package: str) -> bool:
         is_local = dependencies.unimported(package) is not None
         return is_local and sum(file.stat().st_size for file in _files_of(package).values()) >= LARGE_BYTES
     # pytest imports all test files of a package, although a test uses only one of them.
-    plain = (local for local in modules.recorded.copy().values() if local.is_plain)
-    members = (local for local in plain if local.package == package)
+    members = (
+        local for local in modules.recorded.copy().values() if local.is_plain and local.package == package
+    )
     return sum(len(local.source.text) for local in members) >= LARGE_BYTES
 
 
@@ -107,7 +108,7 @@ class LargePackage:
                 self.edits[f"{place.module}.{place.names[0]}"].append(row)
         self.generators = [generator.value for generator in scope.generators.values()]
         self.memory_maps = [node.value for node in scope.opaque if node.has_memory_map]
-        self.imported = _describe_import(name, baseline.version)
+        self.imported = _describe_import(name)
 
     def path_of(self, value: object) -> str | None:
         """Return the path of an object that the description covers, or None."""
@@ -127,7 +128,7 @@ def _is_from_autoreload(edit: Edit) -> bool:
     return source != local.source.text and is_code_from(source, edit.value)
 
 
-def _describe_import(package: str, version: int) -> ImportedPackage:
+def _describe_import(package: str) -> ImportedPackage:
     members = [local for local in modules.all_local() if local.package == package]
     texts = {local.source.file: source_in_memory(local) for local in members}
     doubt = ""
@@ -143,7 +144,7 @@ def _describe_import(package: str, version: int) -> ImportedPackage:
     source = sha256(b"".join(sha256(texts[file]).digest() for file in sorted(texts)))
     imports = sorted(name for name in used if name.partition(".")[0] != package)
     variables = sorted({name.decode() for text in texts.values() for name in READ_VARIABLE.findall(text)})
-    return ImportedPackage(source.digest(), _hash_data(package, version), imports, variables, doubt)
+    return ImportedPackage(source.digest(), _hash_data(package, baseline.version), imports, variables, doubt)
 
 
 @functools.lru_cache(maxsize=16)

@@ -15,7 +15,7 @@ import sys
 import threading
 import warnings
 import zlib
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import decode_source, spec_from_file_location
@@ -245,9 +245,7 @@ class _Finder:
         self.carried: dict[str, Source] = {}
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
-        later = patches.finders_after(self)
-        specs = (finder.find_spec(name, path, target) for finder in later if hasattr(finder, "find_spec"))
-        spec: ModuleSpec | None = next(filter(None, specs), None)
+        spec = patches.spec_after(self, name, path, target)
         source = self.carried.get(name)
         is_own_reload = target is not None and around_reload is not None and not _thread.repeats_driver
         if source is not None and is_own_reload:
@@ -294,10 +292,9 @@ def install() -> None:
 # -- the driver's sources in a worker ------------------------------------------------------------------------
 
 
-def pack_sources(sources: Mapping[str, Source]) -> bytes:
-    return zlib.compress(
-        marshal.dumps({name: tuple(source) for name, source in sorted(sources.items())}, 2), 1
-    )
+@functools.lru_cache(maxsize=16)
+def pack_sources(sources: frozenset[tuple[str, Source]]) -> bytes:
+    return zlib.compress(marshal.dumps({name: tuple(source) for name, source in sorted(sources)}, 2), 1)
 
 
 @functools.lru_cache(maxsize=8)

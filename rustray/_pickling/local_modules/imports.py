@@ -9,7 +9,6 @@ from typing import NamedTuple
 from rustray._pickling import modules
 from rustray._pickling.local_modules import baseline, dependencies, fresh_import, importer, inputs
 from rustray._pickling.local_modules.scopes import Scope, scope_of
-from rustray._pickling.modules import Source
 
 
 class Imports(NamedTuple):
@@ -42,12 +41,7 @@ class Imports(NamedTuple):
             for name in self.unimported:
                 if (source := dependencies.unimported(name)) is not None:
                     sources[name] = source
-        return _pack(frozenset(sources.items())) if sources else b""
-
-
-@functools.lru_cache(maxsize=16)
-def _pack(sources: frozenset[tuple[str, Source]]) -> bytes:
-    return importer.pack_sources(dict(sources))
+        return importer.pack_sources(frozenset(sources.items())) if sources else b""
 
 
 def imports_for(roots: Iterable[str]) -> Imports:

@@ -247,7 +247,6 @@ class Scope:
     @functools.cached_property
     def stateful(self) -> list[ObjectNode]:
         """The objects whose changes can be neither seen nor undone, such as a database connection or a generator."""
-        handles = [node for node in self.parents if node.kind is Kind.HANDLE]
         ignored = (
             "_thread",
             "threading",
@@ -258,8 +257,12 @@ class Scope:
             "_abc",
             "_struct",
         )
-        handles = [node for node in handles if type(node.value).__module__ not in ignored]
-        return [node for node in handles if not self.belongs_to_library(node)]
+        handles = [node for node in self.parents if node.kind is Kind.HANDLE]
+        return [
+            node
+            for node in handles
+            if type(node.value).__module__ not in ignored and not self.belongs_to_library(node)
+        ]
 
     @functools.cached_property
     def classes(self) -> frozenset[type]:

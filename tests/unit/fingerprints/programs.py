@@ -12,7 +12,7 @@ from textwrap import dedent
 from typing import Any
 
 from rustray._base.model.options import TaskOptions
-from rustray._fingerprints.files.names import code_names
+from rustray._fingerprints.files.names import find_names
 from rustray._fingerprints.files.stamps import Paths, Use
 from rustray._fingerprints.values.comparison import Ignore
 from rustray._fingerprints.values.fingerprints import Fingerprint, Key, Subject
@@ -65,7 +65,7 @@ def digest_of(source: str) -> str:
     """Return a hash of all that the cache compares, if it has seen no read of the element."""
     fingerprint, key = describe(source)
     assert not fingerprint.doubt and not key.doubt
-    (names,) = code_names(Paths(), [{*fingerprint.strings, *key.strings}])
+    (names,) = find_names(Paths(), [{*fingerprint.strings, *key.strings}])
     files = [file for folder in names.folders for file in Paths().data_files(folder) or ()]
     stamps = sorted(Paths().stamps([*names.files, *((Use.STAT, file) for file in files)]).items())
     return sha256(ascii((fingerprint.digest, key.name, key.code, stamps)).encode()).hexdigest()

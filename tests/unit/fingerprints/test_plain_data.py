@@ -19,7 +19,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from rustray._fingerprints.files.names import code_names
+from rustray._fingerprints.files.names import find_names
 from rustray._fingerprints.files.stamps import Paths, Use
 from rustray._fingerprints.values import needless, values
 from rustray._fingerprints.values.parts import PartHasher
@@ -205,5 +205,5 @@ def test_names_in_single_records_are_found_without_a_call_for_each_record(
     assert calls_during(lambda: hashed(rows)) < len(rows)
     hasher = hashed(rows)
     assert "the environment variable `MODE`" in hasher.parts
-    (names,) = code_names(Paths(), [hasher.strings])
+    (names,) = find_names(Paths(), [hasher.strings])
     assert set(names.files) == {(Use.PASSED, "value.txt"), (Use.PASSED, "key.txt")}

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rustray._fingerprints.files.names import NamedPaths, code_names
+from rustray._fingerprints.files.names import NamedPaths, find_names
 from rustray._fingerprints.files.stamps import Folder, Paths, Use
 from rustray._fingerprints.values.parts import PartHasher
 from rustray._fingerprints.values.texts import LONG_COLUMN
@@ -46,7 +46,7 @@ def hashed(value: object) -> PartHasher:
 
 
 def names_in(value: object) -> NamedPaths:
-    (names,) = code_names(Paths(), [hashed(value).strings])
+    (names,) = find_names(Paths(), [hashed(value).strings])
     return names
 
 
