@@ -3,17 +3,60 @@
 from __future__ import annotations
 
 import ast
+import copy
 from collections.abc import Iterable, Iterator
 
 from rustray._cells.variables.records import AssignedPart, Import
+
+Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
+LOOPS = ast.For, ast.AsyncFor, ast.While
+
+
+class TopLevelTransformer(ast.NodeTransformer):
+    """Leaves functions and classes as they are, because they have their own variables."""
+
+    def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
+        return node
+
+    visit_AsyncFunctionDef = visit_ClassDef = visit_Lambda = visit_FunctionDef
 
 
 def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
     """Yield these nodes and all nodes inside them, but not those inside functions and classes."""
     for node in nodes:
-        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef | ast.Lambda):
+        if not isinstance(node, Definition | ast.Lambda):
             yield node
             yield from top_level(ast.iter_child_nodes(node))
+
+
+def all_nodes(statements: Iterable[ast.stmt]) -> Iterator[ast.AST]:
+    """Yield all nodes of a block, also those inside functions and classes, level by level."""
+    return ast.walk(ast.Module(list(statements), []))
+
+
+def jumps(nodes: Iterable[ast.AST]) -> Iterator[ast.stmt]:
+    """Yield each `break` and `continue` that leaves these nodes."""
+    for node in nodes:
+        if isinstance(node, ast.Break | ast.Continue):
+            yield node
+        elif isinstance(node, LOOPS):
+            yield from jumps(node.orelse)
+        elif not isinstance(node, ast.expr):
+            yield from jumps(ast.iter_child_nodes(node))
+
+
+def without_jumps(statements: list[ast.stmt]) -> list[ast.stmt]:
+    """Return a copy that compiles without a loop around it."""
+    passes = {id(jump): ast.copy_location(ast.Pass(), jump) for jump in jumps(statements)}
+    return copy.deepcopy(statements, passes)
+
+
+def identifiers_in(code: ast.AST) -> set[str]:
+    return {node.id for node in ast.walk(code) if isinstance(node, ast.Name)}
+
+
+def stored_names(nodes: Iterable[ast.AST]) -> list[str]:
+    return [node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
 
 
 def edited_paths(nodes: Iterable[ast.AST]) -> frozenset[tuple[str, ...]]:
@@ -59,9 +102,7 @@ def closed_names(nodes: Iterable[ast.AST]) -> frozenset[str]:
             case ast.Call(func=ast.Attribute(value=ast.Name(id=name), attr="close")):
                 names.add(name)
             case ast.withitem(optional_vars=ast.expr() as target):
-                for part in ast.walk(target):
-                    if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store):
-                        names.add(part.id)
+                names.update(stored_names(ast.walk(target)))
     return frozenset(names)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from types import FunctionType
 from typing import Any
 
+from rustray._cells.code.assigned_names import identifiers_in
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.variables.ordered_sets import PASSES_ITEMS, USES_POSITIONS, SetOrder, called
 from rustray._cells.variables.sharing import with_globals
@@ -102,12 +103,12 @@ def _ordered_names(node: ast.AST, is_kept: bool = True) -> Iterator[str]:
 
 def _appends(loop: ast.For) -> bool:
     """Return whether a loop adds to a sequence. A list for each member, as in `found[word].append(i)`, has no order."""
-    members = {node.id for node in ast.walk(loop.target) if isinstance(node, ast.Name)}
+    members = identifiers_in(loop.target)
     for node in ast.walk(loop):
         match node:
             case ast.Yield() | ast.AugAssign(value=ast.List() | ast.Tuple()):
                 return True
             case ast.Call(ast.Attribute(receiver, method)) if method in _APPENDS:
-                if members.isdisjoint(getattr(part, "id", "") for part in ast.walk(receiver)):
+                if members.isdisjoint(identifiers_in(receiver)):
                     return True
     return False

@@ -12,7 +12,7 @@ from rustray._base.model.atoms import ATOMS
 from rustray._cells.cell_input import SET_ORDERS, CellInput
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.code.set_orders import orders_in
-from rustray._cells.kernel.arrival import fetch_needed, user_variables
+from rustray._cells.kernel.arrival import captured, fetch_needed
 from rustray._cells.kernel.waiting import WaitingGroup, waiting_table
 from rustray._cells.variables.edits import figures_in
 from rustray._cells.variables.sharing import to_check
@@ -65,7 +65,7 @@ def _aliases(shell: InteractiveShell, cell: CellInput) -> dict[str, object]:
 
     return {
         name: value
-        for name, value in user_variables(shell).items()
+        for name, value in captured(list(shell.user_ns), shell).items()
         # An object may leave a part out of its pickle, such as a connection.
         if id(value) in sent or (is_part(value) and can_be_pickled(value))
     }
@@ -125,8 +125,6 @@ def _waiting(
 ) -> dict[str, WaitingGroup]:
     """Return the variables on the cluster that a remote cell may read. One too many costs no download."""
     table = waiting_table(shell.user_ns)
-    if not table.newest():
-        return {}
     return table.needed_by(code.tree.body, mentions, hidden=hidden, calls_definitions=True)
 
 
@@ -161,14 +159,3 @@ def _collect(
     mentioned = captured(sorted(mentions - variables.keys()), shell)
     picklable = {name: value for name, value in mentioned.items() if can_be_pickled(value)}
     cell.variables = picklable | variables
-
-
-def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:
-    """Return the notebook variables among `reads`, without the variables of IPython."""
-    space = shell.user_ns
-    hidden = shell.user_ns_hidden
-    return {
-        name: space[name]
-        for name in reads
-        if name in space and not (name in hidden and space[name] is hidden[name])
-    }

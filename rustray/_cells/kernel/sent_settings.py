@@ -17,7 +17,8 @@ from typing import Any
 from rustray._api.setup import add_step
 from rustray._base.errors import OptionError
 from rustray._base.wire.messages.queries import ListNodes
-from rustray._cells.code.library_settings import Setting, names_in
+from rustray._cells.code.assigned_names import identifiers_in
+from rustray._cells.code.library_settings import Setting
 from rustray._cells.variables.setting_lines import SettingLine, run_lines
 from rustray._client import setup_steps
 from rustray._client.session import Session
@@ -86,7 +87,7 @@ def _lines_for(setting: Setting, space: Mapping[str, object], session: Session) 
     statement: Any = setting.statement
     place = setting.target or statement.value.func
     line = None
-    if names_in(place) <= setting.origins.keys():
+    if identifiers_in(place) <= setting.origins.keys():
         try:
             own = {name: pkgutil.resolve_name(origin) for name, origin in setting.origins.items()}
         except (ImportError, AttributeError, ValueError):
@@ -100,7 +101,7 @@ def _lines_for(setting: Setting, space: Mapping[str, object], session: Session) 
     if line is None:
         if not setting.is_certain:
             raise refusal("its line may not have run as it would now")
-        names = sorted(names_in(setting.statement) & space.keys() - setting.origins.keys())
+        names = sorted(identifiers_in(setting.statement) & space.keys() - setting.origins.keys())
         line = SettingLine(
             ast.unparse(setting.statement), setting.origins, {name: space[name] for name in names}
         )

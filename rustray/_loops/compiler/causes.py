@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.fission import Fission, Ordering
-from rustray._loops.compiler.syntax import head_of, replaced
+from rustray._loops.compiler.syntax import head_of, without_parts
 
 
 class Cause(NamedTuple):
@@ -60,5 +60,5 @@ def _origin(names: set[str], history: list[Ordering]) -> Ordering:
 def _needed_by(statement: ast.stmt, effects: Effects) -> set[str]:
     """Return the variables that can order a statement. The list of `out.append(y)` cannot."""
     if write := effects.writes.get(statement):
-        statement = replaced(statement, [(write.root, ast.Constant(None))])
+        statement = without_parts(statement, [write.root])
     return effects.used_by(head_of(statement))

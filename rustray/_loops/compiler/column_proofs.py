@@ -9,11 +9,12 @@ import ast
 from typing import Any, NamedTuple
 
 from rustray._base.text.hidden_names import columns_name
+from rustray._cells.code.assigned_names import all_nodes
 from rustray._integrations import class_name
 from rustray._integrations.registry import integration
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.reach import Reach
-from rustray._loops.compiler.syntax import chain_of, load, replaced, root_of
+from rustray._loops.compiler.syntax import chain_of, load, root_of, without_parts
 
 _DATA_FRAME = "pandas.DataFrame", "pandas.core.frame.DataFrame"
 
@@ -45,7 +46,7 @@ def prove_columns(name: str, effects: Effects) -> ReadColumns | None:
     statements = effects.scope.statements
     writes: list[_Access] = []
     reads: list[_Access] = []
-    for node in ast.walk(ast.Module(statements, [])):
+    for node in all_nodes(statements):
         if isinstance(node, ast.Subscript | ast.Attribute) and root_of(node) == name:
             if access := _access(node, table):
                 (reads if isinstance(node.ctx, ast.Load) else writes).append(access)
@@ -62,7 +63,7 @@ def prove_columns(name: str, effects: Effects) -> ReadColumns | None:
         return None
     roots = [access.root for access in reads]
     changes_read = any(chain_of(part)[0] in roots for part in effects.changes(*statements) if root_of(part))
-    others = replaced(statements, [(access.root, ast.Constant(None)) for access in (*reads, *writes)])
+    others = without_parts(statements, [access.root for access in reads + writes])
     # The replay could not notice a view such as `df["y"].values`. With copy-on-write, the columns that the workers get
     # make the table copy its memory before the first write.
     memory = [table[label].to_numpy() for label in written if label in table.columns]

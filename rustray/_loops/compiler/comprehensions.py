@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.errors import LoopRefused
 from rustray._base.text.hidden_names import input_name, local_name, result_name, with_user_names
+from rustray._cells.code.assigned_names import Definition
 from rustray._cells.options import RemoteOptions
 from rustray._loops.compiler.syntax import blocks_of, load, names_in, store, variables_in
 from rustray._loops.worker.aliases import all_objects
@@ -91,7 +92,7 @@ def _evaluated_once(node: ast.AST) -> Iterator[Expression]:
         yield node
     if isinstance(node, Expression | ast.GeneratorExp):
         yield from _evaluated_once(node.generators[0].iter)
-    elif not isinstance(node, ast.Lambda | ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+    elif not isinstance(node, Definition | ast.Lambda):
         for child in ast.iter_child_nodes(node):
             yield from _evaluated_once(child)
 
@@ -121,21 +122,28 @@ def _lower(expression: Expression, target: str, outer: tuple[str, ...]) -> Compr
     )
 
 
+def needs_own_loop(options: RemoteOptions) -> str:
+    """Return an option that gives the results of one loop to the cell, or ""."""
+    if options.background:
+        return "-b"
+    if options.wanted:
+        return "-o"
+    return "--keep-errors" if options.map_options.get("errors") == "keep" else ""
+
+
 def check_options(comprehension: Comprehension, options: RemoteOptions) -> None:
     """Raise LoopRefused for an option that needs a `for` statement."""
-    if options.background:
-        option, problem = "-b", "the cell would end before it has its value"
-    elif options.wanted:
-        option, problem = "-o", "its values would be collected twice"
-    elif options.map_options.get("errors") == "keep":
-        option, problem = "--keep-errors", "it would lack the items that have failed"
-    else:
-        return
-    raise Rule.OPTION_CONFLICT.error_at(
-        comprehension.loop.lineno,
-        f"has a comprehension, and with {option} {problem}.",
-        f"Remove {option}, or write a `for` loop.",
-    )
+    problems = {
+        "-b": "the cell would end before it has its value",
+        "-o": "its values would be collected twice",
+        "--keep-errors": "it would lack the items that have failed",
+    }
+    if option := needs_own_loop(options):
+        raise Rule.OPTION_CONFLICT.error_at(
+            comprehension.loop.lineno,
+            f"has a comprehension, and with {option} {problems[option]}.",
+            f"Remove {option}, or write a `for` loop.",
+        )
 
 
 @contextlib.contextmanager

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
 from types import FunctionType
 from typing import Any
 
 from rustray._base.system.modules import imported
-from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.assigned_names import stored_names, top_level
 from rustray._cells.code.carried_variables import depending_on
 from rustray._integrations import class_name, package_of
 from rustray._loops.compiler import guesses
-from rustray._loops.compiler.scope import BodyScope, member
-from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of, variables_in
-from rustray._pickling.global_names import attribute_chains
+from rustray._loops.compiler.scope import BodyScope, members_read
+from rustray._loops.compiler.syntax import called_name, calls_in, root_of, variables_in
 
 
 def is_figure_part(value: Any) -> bool:
@@ -35,10 +33,9 @@ def _of_pyplot(function: object) -> set[str]:
     return set()
 
 
-def _called_by(helper: FunctionType) -> Iterator[str]:
-    for name, chains in attribute_chains(helper.__code__).items():
-        for attributes in chains:
-            yield from _of_pyplot(member(helper.__globals__.get(name), attributes))
+def _called_by(helpers: list[FunctionType]) -> set[str]:
+    members = (part for helper in helpers for part in members_read(helper.__code__, helper.__globals__))
+    return set().union(*map(_of_pyplot, members))
 
 
 def _names_figure(call: ast.Call, varying: set[str]) -> bool:
@@ -71,10 +68,7 @@ class Drawing:
             if functions & guesses.OPENS_FIGURE and _names_figure(call, varying):
                 calls[call] = {"gcf"}  # it opens no new figure
         names = {use.name for use in scope.uses.all}
-        self._in_helpers = {
-            name: {function for helper in scope.search(name).functions for function in _called_by(helper)}
-            for name in names
-        }
+        self._in_helpers = {name: _called_by(scope.search(name).functions) for name in names}
         direct = set().union(*calls.values())
         of_helpers = set().union(*self._in_helpers.values())
         self.is_common = guesses.OWN_FIGURE.isdisjoint(direct or of_helpers)
@@ -85,11 +79,9 @@ class Drawing:
         for node in top_level(scope.statements):
             match node:
                 case ast.Assign(targets=[target], value=value) | ast.For(target=target, iter=value):
-                    has_figure = any(name.id in self.figures for name in names_in(value))
+                    has_figure = not self.figures.isdisjoint(variables_in(value))
                     if has_figure or any(map(self.draws, calls_in(value))):
-                        self.figures |= {
-                            name.id for name in names_in(target) if isinstance(name.ctx, ast.Store)
-                        }
+                        self.figures.update(stored_names(ast.walk(target)))
 
     def is_of_matplotlib(self, call: ast.Call) -> bool:
         return bool(_of_pyplot(self._scope.function(call))) or root_of(call.func) in self.figures

@@ -9,11 +9,11 @@ from __future__ import annotations
 import ast
 from typing import NamedTuple
 
+from rustray._cells.code.assigned_names import jumps
 from rustray._cells.code.uses import Action
 from rustray._cells.kernel.reads import assigned_globals
 from rustray._cells.options import MapClause
 from rustray._loops.compiler.effects import Effects
-from rustray._loops.compiler.syntax import jumps
 
 
 class InductionVariable(NamedTuple):

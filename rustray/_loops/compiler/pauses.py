@@ -7,10 +7,11 @@ import time
 from collections.abc import Iterable
 from types import ModuleType
 
+from rustray._cells.code.assigned_names import all_nodes
 from rustray._cells.code.once import note_once
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.scope import BodyScope
-from rustray._loops.compiler.syntax import calls_in, names_in
+from rustray._loops.compiler.syntax import calls_in, variables_in
 
 
 def _is_sleep(call: ast.Call, scope: BodyScope) -> bool:
@@ -20,7 +21,7 @@ def _is_sleep(call: ast.Call, scope: BodyScope) -> bool:
         return False
     # If only the body imports the function, the notebook does not have its object.
     names = set()
-    for node in ast.walk(ast.Module(scope.statements, [])):
+    for node in all_nodes(scope.statements):
         match node:
             case ast.Import(aliases):
                 names |= {f"{alias.asname or 'time'}.sleep" for alias in aliases if alias.name == "time"}
@@ -35,7 +36,7 @@ def is_pause(statement: ast.stmt, effects: Effects) -> bool:
         case ast.Expr(ast.Call() as call):
             return _is_sleep(call, effects.scope)
         case ast.If(test, body, others) if any(is_pause(inner, effects) for inner in (*body, *others)):
-            values = [effects.scope.values.get(name.id) for name in names_in(test)]
+            values = map(effects.scope.values.get, variables_in(test))
             reads_module = any(isinstance(value, ModuleType) for value in values)
             return not (reads_module or any(map(effects.weight, calls_in(test))))
     return False

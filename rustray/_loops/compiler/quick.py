@@ -14,14 +14,21 @@ from collections.abc import Collection, Mapping
 from types import CodeType, FunctionType
 from typing import Any
 
-from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.assigned_names import all_nodes, top_level
 from rustray._cells.code.carried_variables import carried_uses
 from rustray._integrations import package_of
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.effects import Effects, Weight
 from rustray._loops.compiler.locate import Candidate, has_await
 from rustray._loops.compiler.scope import BodyScope, Variables
-from rustray._loops.compiler.syntax import called_name, calls_in, names_in, root_of, write_of, writes_in
+from rustray._loops.compiler.syntax import (
+    called_name,
+    calls_in,
+    root_of,
+    variables_in,
+    write_of,
+    writes_in,
+)
 from rustray._pickling.global_names import with_inner
 from rustray._values.overlaps import is_array
 
@@ -36,7 +43,7 @@ class Workload:
     def __init__(self, candidate: Candidate, variables: Variables) -> None:
         self._candidate = candidate
         self._body = candidate.statement.body
-        self._nodes = [node for statement in self._body for node in ast.walk(statement)]
+        self._nodes = list(all_nodes(self._body))
         self._scope = BodyScope([candidate.statement], (), variables)
         self._effects = Effects(self._scope)
 
@@ -69,7 +76,7 @@ class Workload:
 
     def has_slow_call(self) -> bool:
         """Return whether the loop uses a function of the user that may be slow, or a call such as `fit`."""
-        helpers = [name.id for name in names_in(*self._body) if self._is_helper(name.id)]
+        helpers = filter(self._is_helper, variables_in(*self._body))
         if not all(map(self._is_small_helper, helpers)):
             return True
         slow = [call for call in calls_in(*self._body) if self._effects.weight(call) is Weight.SLOW]

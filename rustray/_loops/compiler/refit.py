@@ -10,12 +10,12 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.assigned_names import jumps, top_level
 from rustray._integrations import package_of, sklearn
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.reach import Reach
 from rustray._loops.compiler.scratch import ScratchProof, Setting, Step, keys_before_each_use
-from rustray._loops.compiler.syntax import blocks_of, called_name, jumps, replaced, root_of
+from rustray._loops.compiler.syntax import blocks_of, called_name, root_of, without_parts
 from rustray._loops.scratch import Refit
 
 _FIT = object()
@@ -42,7 +42,7 @@ def prove_refit(name: str, effects: Effects) -> ScratchProof | None:
             if called_name(calls[-1]) in sklearn.FIT_METHODS:
                 fits.append(statement)
                 keys.append(_FIT)
-            steps[statement] = Step(keys, replaced(statement, [(_receiver(calls[0]), ast.Constant(None))]))
+            steps[statement] = Step(keys, without_parts(statement, [_receiver(calls[0])]))
             known.append(calls[0].func)
     has_other_change = any(
         root_of(part) == name and part not in known for part in effects.changes(*scope.statements)

@@ -19,7 +19,7 @@ from numbers import Integral
 from typing import Any, NamedTuple
 
 from rustray._base.text.hidden_names import input_name, item_name
-from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.assigned_names import TopLevelTransformer, deleted_names, stored_names, top_level
 from rustray._cells.code.uses import find_uses
 from rustray._integrations import class_name
 from rustray._integrations.array_copies import memory_of
@@ -27,7 +27,7 @@ from rustray._integrations.random_numbers import is_generator
 from rustray._loops.compiler.effects import Effects
 from rustray._loops.compiler.reach import Reach
 from rustray._loops.compiler.scope import BodyScope
-from rustray._loops.compiler.syntax import key_parts, load, replaced, writes_in
+from rustray._loops.compiler.syntax import key_parts, load, replaced, without_parts, writes_in
 from rustray._loops.worker.snapshots import contents_of
 from rustray._pickling.random_generators import is_global
 from rustray._values.inventory import has_identity, objects_in, without_values
@@ -55,9 +55,7 @@ class Sliced(NamedTuple):
 def _with_inputs_as_keys(scope: BodyScope) -> list[ast.stmt]:
     """Return the body. A comprehension has its own variable for each input, and its `xs[i]` gets that input instead."""
     nodes = list(top_level(scope.statements))
-    stores = Counter(
-        node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
-    )
+    stores = Counter(stored_names(nodes))
     keys = (part for node in nodes if isinstance(node, ast.Subscript) for part in key_parts(node.slice))
     inputs = [
         (key, ast.copy_location(load(input_name(key.id)), key))
@@ -123,9 +121,7 @@ def prove_sliced(name: str, effects: Effects, all_inputs: AllInputs) -> Sliced |
     nodes = list(top_level(statements))
     uses = [node for node in nodes if isinstance(node, ast.Subscript) and _is_name(node.value, name)]
     # This also finds the variables of comprehensions, which may hide an index or the variable.
-    assigned = {
-        node.id for node in nodes if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load)
-    }
+    assigned = deleted_names(nodes).union(stored_names(nodes))
     indexes = set(scope.targets) - assigned - scope.uses.binds
     of_writes = {write.root for write in writes_in(nodes)}
     has_only_writes = bool(uses) and of_writes.issuperset(use.value for use in uses)  # these need no proof
@@ -133,7 +129,7 @@ def prove_sliced(name: str, effects: Effects, all_inputs: AllInputs) -> Sliced |
         return None
     # No view changes the length of its array.
     reach = Reach(scope, name, [] if is_array and not uses else [value])
-    if reach.is_used_by(*replaced(statements, [(use.value, ast.Constant(None)) for use in uses])):
+    if reach.is_used_by(*without_parts(statements, [use.value for use in uses])):
         return None
     prove = _of_array if is_array else _of_container
     sliced = (
@@ -215,7 +211,7 @@ def _are_positions(names: list[str], all_inputs: AllInputs) -> bool:
     return inputs is not None and all(isinstance(variables[names[0]], Integral) for variables in inputs)
 
 
-class _ItemRewriter(ast.NodeTransformer):
+class _ItemRewriter(TopLevelTransformer):
     """Replaces `xs[i]` by its hidden variable. `has_other_change` is true if `del` or `for` has it as a target."""
 
     def __init__(self, uses: _Uses) -> None:
@@ -243,11 +239,6 @@ class _ItemRewriter(ast.NodeTransformer):
         ]
 
     visit_AugAssign = visit_Assign
-
-    def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
-        return node  # it can only have its own variable of this name
-
-    visit_AsyncFunctionDef = visit_ClassDef = visit_Lambda = visit_FunctionDef
 
 
 # -- arrays ------------------------------------------------------------------------------------------------

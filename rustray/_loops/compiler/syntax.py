@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from rustray._base.text.hidden_names import LOCAL_PREFIX
-from rustray._cells.code.assigned_names import top_level
+from rustray._cells.code.assigned_names import TopLevelTransformer, top_level
 from rustray._cells.code.uses import magic_statements
 from rustray._loops.compiler import guesses
 
@@ -17,17 +17,6 @@ COLLECTING_METHODS = frozenset({"append", "extend", "add", "update"})
 UNPACKING_METHODS = frozenset({"extend", "update"})
 """These store the items of their argument, and not the argument itself."""
 INDEXERS = frozenset({"loc", "iloc", "at", "iat"})
-
-
-def jumps(nodes: Iterable[ast.AST]) -> Iterator[ast.stmt]:
-    """Yield each `break` and `continue` that leaves these nodes."""
-    for node in nodes:
-        if isinstance(node, ast.Break | ast.Continue):
-            yield node
-        elif isinstance(node, ast.For | ast.AsyncFor | ast.While):
-            yield from jumps(node.orelse)
-        elif not isinstance(node, ast.expr):
-            yield from jumps(ast.iter_child_nodes(node))
 
 
 def blocks_of(statement: ast.stmt) -> list[list[ast.stmt]]:
@@ -49,6 +38,11 @@ def blocks_of(statement: ast.stmt) -> list[list[ast.stmt]]:
 def replaced(node: Any, replacements: Iterable[tuple[object, object]]) -> Any:
     """Return a copy of a node or a block, in which each old part of these pairs has become the new one."""
     return copy.deepcopy(node, {id(old): new for old, new in replacements})
+
+
+def without_parts(node: Any, parts: Iterable[ast.AST]) -> Any:
+    """Return a copy of a node or a block that has `None` in place of these expressions."""
+    return replaced(node, [(part, ast.Constant(None)) for part in parts])
 
 
 def load(name: str) -> ast.expr:
@@ -162,6 +156,11 @@ def chain_of(node: ast.expr) -> list[ast.expr]:
     return []
 
 
+def attributes_in(node: ast.expr) -> list[str]:
+    """Return ["linalg", "inv"] for `np.linalg.inv`. An index gives ""."""
+    return [getattr(link, "attr", "") for link in chain_of(node)[1:]]
+
+
 def root_of(node: ast.expr) -> str:
     """Return "v" for `v.loc[k]`, or "" if the expression is not such a chain."""
     chain = chain_of(node)
@@ -249,7 +248,7 @@ def with_single_targets(statements: list[ast.stmt]) -> list[ast.stmt]:
     return body
 
 
-class _TargetSplitter(ast.NodeTransformer):
+class _TargetSplitter(TopLevelTransformer):
     def __init__(self) -> None:
         self._later: list[ast.stmt] = []
         self._count = 0
@@ -276,8 +275,3 @@ class _TargetSplitter(ast.NodeTransformer):
         self._count += 1
         self._later.append(ast.copy_location(ast.Assign([target], load(name)), target))
         return store(name)
-
-    def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
-        return node
-
-    visit_AsyncFunctionDef = visit_ClassDef = visit_FunctionDef

@@ -12,7 +12,7 @@ from rustray._integrations import package_of
 from rustray._integrations.mlflow import active_run_name
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.scope import BodyScope, member
-from rustray._loops.compiler.syntax import called_name, chain_of, root_of
+from rustray._loops.compiler.syntax import attributes_in, called_name, root_of
 from rustray._pickling.global_names import attribute_chains, code_names
 from rustray._pickling.modules import is_local
 
@@ -65,8 +65,7 @@ class Tracking:
         return any(use.logs and use.tracker in self._common for use in uses)
 
     def _direct(self, call: ast.Call) -> Iterator[_Use]:
-        attributes = [getattr(link, "attr", "") for link in chain_of(call.func)[1:]]
-        return _of_tracker(self._scope.values.get(root_of(call.func)), attributes)
+        return _of_tracker(self._scope.values.get(root_of(call.func)), attributes_in(call.func))
 
 
 def _of_tracker(variable: object, attributes: Sequence[str]) -> Iterator[_Use]:

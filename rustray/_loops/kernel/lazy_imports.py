@@ -13,9 +13,7 @@ from rustray._loops.compiler.scope import names_used_by
 def run_lazy_imports(loop: ast.For, space: dict[str, object]) -> None:
     if LAZY_IMPORT is None:
         return
-    search = ReadSearch(space, {})
-    search.add_names(names_used_by(loop))
-    for name in sorted(search.names):
+    for name in sorted(ReadSearch(space, names_used_by(loop)).names):
         if type(space.get(name)) is LAZY_IMPORT:
             # The loop may never reach this name. If it does, its worker reports the error.
             with contextlib.suppress(Exception):

@@ -5,9 +5,9 @@ from __future__ import annotations
 import dis
 from collections.abc import Container
 from functools import cached_property
-from types import CodeType
 
 from rustray._loops.worker.mapped_cell import MappedCell
+from rustray._pickling.global_names import with_inner
 from rustray._pickling.shared_globals import SharedGlobals
 
 
@@ -39,7 +39,8 @@ class AsyncMappedCell(MappedCell):
     @cached_property
     def _private(self) -> frozenset[str]:
         # After a `global` statement, Python assigns without `__setitem__`.
-        return self._own | _assigned_globals(self._code)
+        steps = (step for part in with_inner(self._code) for step in dis.get_instructions(part))
+        return self._own | {step.argval for step in steps if step.opname == "STORE_GLOBAL"}
 
     async def __call__(self, element: object, is_last: bool = False) -> object:
         space = _ElementVariables(self._space, self._private)
@@ -59,11 +60,3 @@ class AsyncMappedCell(MappedCell):
             raise
         finally:
             self._sampler.inputs.append(element)
-
-
-def _assigned_globals(code: CodeType) -> set[str]:
-    names = {step.argval for step in dis.get_instructions(code) if step.opname == "STORE_GLOBAL"}
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            names |= _assigned_globals(constant)
-    return names

@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from rustray._base.text.hidden_names import UNNAMED, with_user_names
+from rustray._cells.code.assigned_names import identifiers_in
 from rustray._loops.worker.snapshots import ChangedLater
 from rustray._loops.worker.write_log import KERNEL_NAME
 from rustray._maps.columns import columns_of, key_name
@@ -62,7 +63,7 @@ class Entry(NamedTuple):
 @functools.lru_cache(maxsize=1000)
 def form_of(text: str) -> Form:
     statement = ast.parse(text).body[0]
-    holes = len(set(_holes_in(statement)))
+    holes = len(holes_in(statement))
     match statement:
         case ast.Expr(ast.Call(ast.Attribute(ast.Name(name), "run"))) if name == KERNEL_NAME:
             return Form(holes, Effect.VARIABLES)
@@ -79,7 +80,7 @@ def form_of(text: str) -> Form:
     while not isinstance(target, ast.Name):
         match target:
             case ast.Subscript(inner, key) | ast.Call(inner, [key, *_]):
-                keys[:0] = sorted(_holes_in(key))
+                keys[:0] = holes_in(key)
                 parts = key.elts if isinstance(key, ast.Tuple) else [key]
                 literals[:0] = (f"[{part.value!r}]" for part in parts if isinstance(part, ast.Constant))
                 target = inner
@@ -91,9 +92,8 @@ def form_of(text: str) -> Form:
     return Form(holes, effect, variable + "".join(literals), int(value[1:]), tuple(keys))
 
 
-def _holes_in(node: ast.AST) -> list[int]:
-    names = (name.id for name in ast.walk(node) if isinstance(name, ast.Name))
-    return [int(name[1:]) for name in names if _HOLE.fullmatch(name)]
+def holes_in(node: ast.AST) -> list[int]:
+    return sorted(int(name[1:]) for name in identifiers_in(node) if _HOLE.fullmatch(name))
 
 
 def written_value(form: Form, hole: object) -> Any:

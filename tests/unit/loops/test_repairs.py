@@ -34,7 +34,7 @@ def test_finished_keys_are_filtered_in_the_for_line(test: str, setup: str) -> No
     cell = f"for n in [3, 2, 3, 1]:\n    {test}out[n] = work(n)"
     message = refusal_of(cell, setup)
     assert "--private" not in message
-    assert ("second loop" in message) == ("sin" in test)
+    assert "second loop" in message
     assert_from_workers(f"{code_in(message)[-1]} out[n] = work(n)", setup=setup, plain=cell)
 
 
@@ -74,18 +74,12 @@ def test_a_stored_item_gets_a_variable(start: str, write: str) -> None:
     loop = "for i in (n for n in range(3)):\n    {}\n    out.append(work({}))"
     cell = loop.format(write, "a[i]")
     message = refusal_of(cell, setup)
-    assert "changes of `a` in line 3" in message and "copy" not in message
-    *_, new_write, variable, _item = code_in(message)
-    assert_from_workers(loop.format(new_write.replace("...", "i / 2"), variable), setup=setup, plain=cell)
+    assert "changes of `a` in line 3" in message and "keep that value in a variable" in message
+    new_write = write.replace("i / 2", "value")
+    assert_from_workers(loop.format(f"value = i / 2; {new_write}", "value"), setup=setup, plain=cell)
 
 
-def test_the_variable_for_an_item_needs_the_type_of_its_array() -> None:
-    assert "to int32" in refusal_of(
-        "for i in (n for n in range(3)):\n    a[i] = i / 2\n    work(a[i])", "a = np.zeros(3, 'i4')"
-    )
-
-
-def test_an_earlier_item_gets_neither_a_variable_nor_an_empty_copy() -> None:
+def test_an_earlier_item_gets_no_empty_copy() -> None:
     message = refusal_of("for i in range(3):\n    a.append(i)\n    work(a[i - 1])", "a = []")
     assert "depend on each other" in message
 
@@ -104,7 +98,7 @@ def test_the_first_cause_of_a_chain_is_named() -> None:
                 out.append(work(scale * j))
     """
     message = refusal_of(cell, setup)
-    assert "wait for line 8" in message and "`widths[k]`" in message and "weights" not in message
+    assert "wait for line 8" in message and "changes of `widths`" in message and "weights" not in message
     repaired = cell.replace("widths[k] = scale / 2", "value = np.float64(scale / 2); widths[k] = value")
     assert_from_workers(repaired.replace("(widths[k])", "(value)"), setup=setup, plain=cell)
 
@@ -121,10 +115,11 @@ def test_a_chain_of_keys_becomes_the_inputs(library: str, argument: str) -> None
     pytest.importorskip(library)
     setup = f"out = []\n{KEYS[library]}"
     line = f"out.append(work({argument}))"
-    cell = f"for _ in range(3):\n    key, sub = split(key)\n    {line}"
-    *_, start, chain, head = code_in(refusal_of(cell, setup))
-    earlier_cell = f"{setup}\n{start}\n{chain}"
-    assert_from_workers(f"{head} {line}", setup=earlier_cell, plain=f"{setup}\n{cell}")
+    splits = "for _ in range(3):\n    key, sub = split(key)\n    "
+    assert "use these keys as inputs" in refusal_of(splits + line, setup)
+    earlier_cell = f"{setup}\nall_keys = []\n{splits}all_keys.append((key, sub))"
+    head = "for _, (key, sub) in zip(range(3), all_keys):"
+    assert_from_workers(f"{head} {line}", setup=earlier_cell, plain=f"{setup}\n{splits}{line}")
 
 
 def test_a_lookup_in_a_defaultdict_is_explained() -> None:
@@ -157,32 +152,23 @@ def test_one_private_names_all_changed_objects(cell: str) -> None:
 
 TABLE = """
 df = pd.DataFrame({'a': [1, 2, 4], 'site': list('bab'), 'day': pd.date_range('2026', periods=3)}, index=[7, 7, 5])
-sites = df.groupby('site')
-def score(row, shift=0): return work(row.a + row.day.day + shift)
+column, groups = df.a, df.groupby('site').a
 """
 
 
 @pytest.mark.parametrize(
-    "call",
+    ("call", "value", "position"),
     [
-        "df.apply(score, axis=1)",
-        "df.progress_apply(score, axis='columns', shift=2)",
-        "(df.a + 1).apply(work)",
-        "sites.a.apply(lambda a: work(a.sum()))",
-        "df[[c for c in df if c == 'a']].apply(lambda item: work(item.sum()))",
-        "df.groupby('site').a.apply(lambda a: work(a.sum()))",
+        ("df.apply(f, axis=1)", "item.a + item.day.day", 1),
+        ("column.progress_apply(f)", "item", 2),
+        ("groups.apply(f)", "item.sum()", 3),
     ],
 )
-def test_apply_becomes_a_comprehension(call: str) -> None:
-    comprehension = code_in(refusal_of(f"out = {call}", TABLE))[1]
+def test_apply_becomes_a_comprehension(call: str, value: str, position: int) -> None:
+    setup = f"{TABLE}def f(item): return work({value})"
+    comprehension = code_in(refusal_of(f"out = {call}", setup))[position]
     plain = f"out = list({call.replace('progress_', '')}.items())"
-    assert_from_workers(f"out = list({comprehension}.items())", setup=TABLE, plain=plain)
-
-
-def test_the_advice_for_groups_also_fits_a_function_that_returns_a_table() -> None:
-    call = "sites[['a']].apply(lambda rows: rows * work(2))"
-    comprehension = code_in(refusal_of(f"out = {call}", TABLE))[-1]
-    assert_from_workers(f"out = {comprehension}.a.to_dict()", setup=TABLE, plain=f"out = {call}.a.to_dict()")
+    assert_from_workers(f"out = list({comprehension}.items())", setup=setup, plain=plain)
 
 
 @pytest.mark.parametrize(

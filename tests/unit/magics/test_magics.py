@@ -9,7 +9,7 @@ import pytest
 
 from rustray._cells import worker_cell
 from rustray._cells.code.cell_source import read_cell
-from rustray._cells.kernel.cell_inputs import captured
+from rustray._cells.kernel.arrival import captured
 from rustray._console.cells import CellTable
 
 

@@ -265,7 +265,7 @@ class Evaluator:
         if describe_iterable(iterator).is_detached:
             return ""
         held = [value for value in _reached_by(iterator) if not (value is self.space or _is_passed(value))]
-        search = ReadSearch(self.space, {})
+        search = ReadSearch(self.space)
         for value in held:
             # The functions in a container are inputs, so the iterator does not call them.
             if not isinstance(value, tuple | list | dict):
@@ -290,8 +290,7 @@ class Evaluator:
 
 def variables_of(node: ast.expr, space: dict[str, Any]) -> dict[str, object]:
     """Return the variables that an expression reads, also through its functions."""
-    search = ReadSearch(space, {})
-    search.add_names(names_used_by(node))
+    search = ReadSearch(space, names_used_by(node))
     return {name: _without_bar(space[name]) for name in search.names if name in space}
 
 

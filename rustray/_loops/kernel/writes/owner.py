@@ -57,7 +57,7 @@ class Writes:
         with Writes(state, replay, space) as writes:
             run.run(writes.on_end, on_rows=writes.on_rows)
 
-    The end of this block calls `end_cell`. Afterwards, the notebook's `Replays` keep only the `replay`, and only while
+    The cell ends with this block. Afterwards, the notebook's `Replays` keep only the `replay`, and only while
     the state lives. They cannot keep this object, because it would keep the state alive. So `get` creates a new one.
     """
 
@@ -80,7 +80,19 @@ class Writes:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        self.end_cell(error)
+        """Leave the missing writes for `%rustray get`, and record what resume must know. Raises LoopRefused."""
+        state = self._state
+        try:
+            if error is not None:
+                if warning := self._postpone(is_refused=isinstance(error, OptionError)):
+                    error.add_note(warning)
+            elif warning := self._postpone(is_refused=state.report.status is Status.REFUSED):
+                state.set_resume_hint(state.resume_hint._replace(advice=[*state.resume_hint.advice, warning]))
+        finally:
+            # A later line of the cell may fail. Then resume also needs the rows of a success.
+            is_over = state.is_success and not self._replay.footprint.files
+            if not (self._replay.is_in_background or is_over or state.report.status is Status.LEFT):
+                self._save_record()
 
     # -- while the job runs ----------------------------------------------------------------------------
 
@@ -144,21 +156,6 @@ class Writes:
             self._write_rest(state.layout.name)
 
     # -- afterwards ------------------------------------------------------------------------------------
-
-    def end_cell(self, error: BaseException | None) -> None:
-        """Leave the missing writes for `%rustray get`, and record what resume must know. Raises LoopRefused."""
-        state = self._state
-        try:
-            if error is not None:
-                if warning := self._postpone(is_refused=isinstance(error, OptionError)):
-                    error.add_note(warning)
-            elif warning := self._postpone(is_refused=state.report.status is Status.REFUSED):
-                state.set_resume_hint(state.resume_hint._replace(advice=[*state.resume_hint.advice, warning]))
-        finally:
-            # A later line of the cell may fail. Then resume also needs the rows of a success.
-            is_over = state.is_success and not self._replay.footprint.files
-            if not (self._replay.is_in_background or is_over or state.report.status is Status.LEFT):
-                self._save_record()
 
     def _postpone(self, *, is_refused: bool) -> str:
         """Return the warning about unwritten results, or ""."""

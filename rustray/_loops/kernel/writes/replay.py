@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import contextlib
 import functools
-import re
 import shlex
 import traceback
 from abc import ABC, abstractmethod
@@ -17,6 +16,7 @@ from typing import Any, NamedTuple
 from rustray._base.errors import LoopRefused, OptionError
 from rustray._base.system.modules import imported
 from rustray._base.text import counted, quoted
+from rustray._cells.code.assigned_names import identifiers_in
 from rustray._cells.kernel.replays import PendingWrites
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.plan import LoopPlan
@@ -31,6 +31,7 @@ from rustray._loops.kernel.writes.receivers import RECEIVER_NAMES, with_receiver
 from rustray._loops.kernel.writes.second_run import file_lengths, file_of, is_result, list_lengths
 from rustray._loops.kernel.writes.unaliased import is_memory_map
 from rustray._loops.read_only import ReadOnlyColumns, ReadOnlyVariables
+from rustray._loops.worker.rows import holes_in
 from rustray._loops.worker.write_log import KERNEL_NAME
 from rustray._maps.loops.kind import loop_of
 from rustray._maps.loops.rules import Rule
@@ -47,7 +48,7 @@ IN_TRY = (
     "The `try` around this line runs in a worker, so it cannot catch this error. Compute the value into a variable, "
     "as in y = f(x). Below that, give the line that stores y a `try` of its own."
 )
-_HOLE = re.compile(r"_\d+")
+
 _Writer = Callable[[str], tuple[Callable[..., None], int]]
 """Returns the function for the text of a write, and the number of its operands."""
 
@@ -576,8 +577,8 @@ def _create_again(variables: Collection[str], rows: LoggedRows) -> str:
 @functools.lru_cache(maxsize=1000)
 def _compiled(text: str, file: str, line: int) -> tuple[Any, int]:
     statement = with_receiver(ast.parse(text).body[0], line)
-    names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
-    holes = [f"_{number}" for number in range(len([name for name in names if _HOLE.fullmatch(name)]))]
+    names = identifiers_in(statement)
+    holes = [f"_{number}" for number in range(len(holes_in(statement)))]
     parameters = [*holes, *RECEIVER_NAMES, KERNEL_NAME]
     module = ast.parse(
         f"def write({', '.join(parameters)}): global {', '.join(names.difference(parameters)) or '_'}"

@@ -21,7 +21,6 @@ from rustray._integrations.registry import integration
 from rustray._loops.compiler.locate import Loop
 from rustray._loops.compiler.syntax import (
     called_name,
-    names_in,
     root_of,
     variables_in,
     whole_lines,
@@ -91,7 +90,7 @@ def _changed_in_place(body: list[ast.stmt]) -> dict[str, bool]:
         if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
             changes_items[root_of(node)] = True
     for call in set(whole_lines(*statements)) - of_writes:
-        changes_items |= {name.id: True for name in names_in(call)}
+        changes_items |= dict.fromkeys(variables_in(call), True)
     return changes_items
 
 
