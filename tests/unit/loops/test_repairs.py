@@ -171,6 +171,13 @@ def test_apply_becomes_a_comprehension(call: str, value: str, position: int) -> 
     assert_from_workers(f"out = list({comprehension}.items())", setup=setup, plain=plain)
 
 
+def test_the_advice_for_groups_also_fits_a_function_that_returns_a_table() -> None:
+    setup = f"{TABLE}groups = df.groupby('site')[['a']]\ndef f(rows): return rows * work(2)"
+    comprehension = code_in(refusal_of("out = groups.apply(f)", setup))[-1]
+    plain = "out = groups.apply(f).a.to_dict()"
+    assert_from_workers(f"out = {comprehension}.a.to_dict()", setup=setup, plain=plain)
+
+
 @pytest.mark.parametrize(
     ("cell", "name"),
     [
