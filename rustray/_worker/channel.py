@@ -40,7 +40,7 @@ from rustray._base.wire.messages.tasks import (
 from rustray._base.wire.page import LeasePage
 from rustray._client.objects import ObjectRef
 from rustray._client.process_context import UNCHANGED, Changes
-from rustray._client.records import Entry, OutputChannel, Running, WorkerHooks
+from rustray._client.records import Entry, Running, WorkerHooks
 from rustray._console.repeated_warnings import warning_category
 from rustray._console.transcript import STREAMS
 
@@ -55,8 +55,18 @@ LINES_PER_S = 100.0
 """Limits for lines that are sent immediately, to show what preceded a crash. Further lines are sent in batches."""
 
 
-class Submitter(OutputChannel, Protocol):
-    """Takes the results of tasks to their submitter: a `ResultSender`, or the channel of an engine."""
+class Submitter(Protocol):
+    """Takes the results of tasks to their submitter: a `ResultSender`, or the channel of an engine.
+
+    It is also an `OutputChannel`.
+    """
+
+    client: ClientNumber
+    lease: int
+    resources: dict[str, float]
+
+    def notify(self, number: int, notice: Notice) -> None: ...
+    def flush(self) -> None: ...
 
     def hold(self, entries: Sequence[Entry]) -> None:
         """Keep these objects for the submitter. The next result refers to them."""

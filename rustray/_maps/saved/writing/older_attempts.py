@@ -56,10 +56,6 @@ class OlderAttempts:
             with self._writer.guarded():
                 self._mark_restarted(identity.signature)
 
-    def describe(self, description: NewHashes) -> None:
-        self._exhausted = description.exhausted
-        self._dismiss_refused(description)
-
     def _find_refused(self) -> None:
         for folder in self._writer.older_attempts():
             if folder.has(REFUSED) and has_saved_values(folder):
@@ -79,8 +75,9 @@ class OlderAttempts:
                 elif not signature.resumes:  # it has marked the older attempts in the same way
                     return
 
-    def _dismiss_refused(self, description: NewHashes) -> None:
-        """The user has answered a ResumeError with this run. Attempts with only other inputs are not concerned."""
+    def describe(self, description: NewHashes) -> None:
+        """Dismiss the refused attempts that have these inputs. This run is the user's answer to their ResumeError."""
+        self._exhausted = description.exhausted
         for folder, saved in list(self._refused.items()):
             names = (name for inputs in description.inputs for name in inputs.names)
             if not saved.isdisjoint(map(segments.input_id, names)):
