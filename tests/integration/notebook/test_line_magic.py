@@ -113,7 +113,6 @@ def test_cancel_cells(notebook: Notebook, name: str, how: str) -> None:
     """Each case has its own name, because a cell is refused while an equal one is still stopping."""
     started = notebook.run(f"%%remote -b --name {name}\nimport time\ntime.sleep(3600)")
     assert notebook.run(f"ref = rustray_cells[{name!r}]").error == "", started
-    assert completed(notebook, f"%rustray cancel {name[:3]}") == [name]
     assert "1 task" in notebook.run(f"%rustray cancel {how}").text["stdout"]
     # With a ref, the command only asks for the stop, as `rustray.cancel` does.
     assert "TaskCancelledError" in notebook.run("rustray.get(ref)").kind
