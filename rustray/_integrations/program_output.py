@@ -17,6 +17,7 @@ import threading
 from typing import Any
 
 from rustray._base import patches
+from rustray._base.system.processes import start_thread
 
 
 class ProgramPipe:
@@ -30,6 +31,7 @@ class ProgramPipe:
 
     def install(self) -> None:
         get_handles = subprocess.Popen._get_handles  # type: ignore[attr-defined]
+        wait = subprocess.Popen.wait
         run_command = os.system
 
         def with_pipe(process: Any, stdin: Any, stdout: Any, stderr: Any) -> tuple[int, ...]:
@@ -42,15 +44,23 @@ class ProgramPipe:
                         handles[position] = self._open()
             return tuple(handles)
 
+        def wait_and_copy(*args: Any, **kwargs: Any) -> int:
+            """Without the copy, the program's last lines could appear after what the task writes next."""
+            code = wait(*args, **kwargs)
+            self.copy()
+            return code
+
         @functools.wraps(run_command)
         def system(command: Any) -> int:
             with contextlib.ExitStack() as stack:
+                stack.callback(self.copy)
                 for fd in filter(self._is_log, (1, 2)):
                     stack.callback(os.dup2, self._log, fd)
                     os.dup2(self._open(), fd)
                 return run_command(command)
 
         patches.replace(subprocess.Popen, "_get_handles", with_pipe)
+        patches.replace(subprocess.Popen, "wait", wait_and_copy)
         for module in os, posix:  # pickle looks the function up in `posix`
             patches.replace(module, "system", system)
 
@@ -65,7 +75,7 @@ class ProgramPipe:
             if not self._writer:
                 self._reader, self._writer = os.pipe()
                 os.set_blocking(self._reader, False)
-                threading.Thread(target=self._run, name="rustray-programs", daemon=True).start()
+                start_thread(self._run, "rustray-programs")
         return self._writer
 
     def _run(self) -> None:
