@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 import time
 import uuid
 from collections import deque
@@ -14,6 +13,7 @@ from rustray._api.core import wait
 from rustray._base.errors import OptionError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.model.option_checks import type_text
+from rustray._base.system.processes import start_thread
 from rustray._base.text import pace_left, rate_text, short_duration, time_left
 from rustray._client.objects import ObjectRef, error_of, is_ready, task_of
 from rustray._client.session import Session, current
@@ -67,7 +67,7 @@ def progress(refs: Refs, *, desc: str = "", block: bool = True) -> Refs:
         display.run()
     else:
         display.update(time.monotonic())
-        threading.Thread(target=display.follow, name="rustray-progress", daemon=True).start()
+        start_thread(display.follow, "rustray-progress")
     return refs
 
 

@@ -20,6 +20,7 @@ from IPython.display import display
 
 from rustray._base.errors import RustRayError, SessionError
 from rustray._base.model.pauses import display_pause
+from rustray._base.system.processes import start_thread
 from rustray._base.text import clock
 from rustray._cells.cell_client import report_runs
 from rustray._client.cancellation import unfinished_tasks
@@ -174,7 +175,7 @@ class Picture:
             previous._retire()
         self._shell.events.register("pre_run_cell", self._on_cell_begin)
         self._shell.events.register("post_run_cell", self._on_cell_end)
-        threading.Thread(target=self._run, name="rustray-picture", daemon=True).start()
+        start_thread(self._run, "rustray-picture")
 
     def on_page_answered(self) -> None:
         """A page shows the widget. Only its answer proves this: a page may also refuse the plots that it receives."""

@@ -25,6 +25,7 @@ from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.model.options import ActorOptions
 from rustray._base.model.strategies import NodeAffinitySchedulingStrategy
 from rustray._base.system.files import write_private
+from rustray._base.system.processes import start_thread
 from rustray._base.system.shared_lock import SharedLock
 from rustray._base.wire.messages.queries import ListJobs
 from rustray._base.wire.messages.tasks import FileScope
@@ -160,7 +161,7 @@ class ProjectFileServer:
         self._jobs: set[int] = set()
         self._called = time.monotonic()
         if is_actor:
-            threading.Thread(target=self._end_when_idle, name="rustray-file-server", daemon=True).start()
+            start_thread(self._end_when_idle, "rustray-file-server")
 
     def wait_for(self, session: str, number: int) -> str | None:
         """Return the name of the folder for copies when this state has arrived, or None after `WAIT_S`."""

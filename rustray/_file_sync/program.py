@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from rustray._base.errors import ActorNotFoundError, RuntimeEnvSetupError
 from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.runtime_env import PreparedEnv
+from rustray._base.system.processes import start_thread
 from rustray._base.system.watch import FolderWatch
 from rustray._base.text import byte_size, counted
 from rustray._base.wire.messages.queries import FindActor, SendProject
@@ -183,7 +184,7 @@ class ProgramFiles:
                 self._scanner = ProjectScanner(self._watch)
                 self._session.on_leave.append(lambda: self.wait(LEAVE_S, self._request()))
                 self._session.on_end.append(self._request)  # type: ignore[arg-type]
-                threading.Thread(target=self._run, name="rustray-files", daemon=True).start()
+                start_thread(self._run, "rustray-files")
             if self._seen != (
                 seen := (len(sys.modules), len(self._used), process_context.revision, [*sys.path])
             ):

@@ -18,6 +18,7 @@ from concurrent.futures import Future
 from typing import Any, NamedTuple, Protocol
 
 from rustray._base.errors import RustRayError
+from rustray._base.system.processes import start_thread
 
 IDLE_S = 0.05
 """Seconds without work after which a thread ends.
@@ -123,7 +124,7 @@ class CallQueue:
                 threading.Thread(target=self._serve, name="rustray-executor", daemon=False).start()
                 self._threads += 1
             if needed > self.limit and self._find_limit is not None and not self._is_resizing:
-                threading.Thread(target=self._resize, name="rustray-executor-size", daemon=True).start()
+                start_thread(self._resize, "rustray-executor-size")
                 self._is_resizing = True
         except RuntimeError:  # the system allows no further thread, so the present ones do the work
             if not self._threads:

@@ -19,6 +19,7 @@ from rustray._api.core import cancel, get, kill, remote, wait
 from rustray._api.functions import RemoteFunction
 from rustray._base import errors
 from rustray._base.model.options import TaskOptions
+from rustray._base.system.processes import start_thread
 from rustray._base.wire.messages.queries import ListWorkerLoads
 from rustray._client.objects import ObjectRef, dismiss_error
 from rustray._client.records import Sink
@@ -273,7 +274,7 @@ class ActorWorkers(Workers):
 
         self._end(actor)
         try:
-            threading.Thread(target=replace_after_exit, name="rustray-pool-exit", daemon=True).start()
+            start_thread(replace_after_exit, "rustray-pool-exit")
         except RuntimeError:  # Python is exiting, or the system allows no further thread
             replace_after_exit()
 

@@ -23,6 +23,7 @@ from types import FrameType
 from rustray._base.errors.sources import as_imported
 from rustray._base.errors.task_error import Frame, is_own_file, is_rustray_file, is_standard_file
 from rustray._base.model.ids import is_internal_code
+from rustray._base.system.processes import start_thread
 from rustray._base.wire.messages.tasks import Samples
 from rustray._client.records import DEBUGGER, Running
 from rustray._integrations.py_spy import Stack, StackRecording
@@ -72,7 +73,7 @@ class Sampler:
             must_start = not self._is_running
             self._is_running = True
         if must_start:
-            threading.Thread(target=self._run, name="rustray-sampler", daemon=True).start()
+            start_thread(self._run, "rustray-sampler")
 
     def end(self, task: Running) -> None:
         with self._lock:

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 
 from rustray._base.model.runs import Failure, Run, RunDetails, RunState
+from rustray._base.system.processes import start_thread
 from rustray._cells.nests.parts import NestRecord, Part
 from rustray._client.session import Session
 from rustray._maps.loops.kind import LoopKind
@@ -47,7 +48,7 @@ class NestTracker(RunTracker):
             self._parts = NestRecord(super().describe()[0]), part, kind
             self._writer.write_state()  # without it, readers would take the part for one of version 0.12
             self.begin()
-            threading.Thread(target=self._watch, name="rustray-nest", daemon=True).start()
+            start_thread(self._watch, "rustray-nest")
         else:
             earlier, latest = self._latest()
             self._parts = earlier.plus(latest), part, kind

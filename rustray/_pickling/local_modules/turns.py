@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from rustray._base.errors import RuntimeEnvSetupError
+from rustray._base.system.processes import start_thread
 from rustray._pickling.local_modules import layers
 from rustray._pickling.local_modules.layers import Layer, PackedModules
 from rustray._pickling.local_modules.nodes import ObjectNode, ObjectState
@@ -183,7 +184,7 @@ class Turn:
         """End the turn of a task that cannot be stopped, and whose result nobody will receive."""
         # The caller must not wait for the lock, which a thread holds while it fetches a snapshot.
         if self in _holders:
-            threading.Thread(target=self.pause, name="rustray-turn", daemon=True).start()
+            start_thread(self.pause, "rustray-turn")
 
     def close(self) -> None:
         with lock:

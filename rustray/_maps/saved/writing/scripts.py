@@ -19,6 +19,7 @@ import threading
 import time
 
 from rustray._base.system.modules import imported
+from rustray._base.system.processes import start_thread
 from rustray._client.program_identity import PROCESS_ID
 from rustray._client.session import current_or_none
 from rustray._storage.durable.holds import own_hold
@@ -88,7 +89,7 @@ class ScriptHolds:
         self._files.append(folder.file(own_hold()))
         if len(self._files) == 1:
             with contextlib.suppress(RuntimeError):  # Python is exiting
-                threading.Thread(target=self._keep_alive, name="rustray-run-holds", daemon=True).start()
+                start_thread(self._keep_alive, "rustray-run-holds")
 
     def _keep_alive(self) -> None:
         while not self._has_ended:
