@@ -25,6 +25,7 @@ BUDGETS = {
     "ARCHITECTURE": (words("ARCHITECTURE.md"), 2_000),
     "CONTRIBUTING": (words("CONTRIBUTING.md"), 1_500),
     "SECURITY": (words("SECURITY.md"), 1_300),
+    "RESULTS": (words("benchmarks/RESULTS.md"), 1_500),
 }
 
 

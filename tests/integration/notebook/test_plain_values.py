@@ -245,7 +245,6 @@ def tools(notebook: Notebook, tmp_path_factory: pytest.TempPathFactory) -> None:
         ("__import__('collecting').failed = []", "fail", "failed"),
         ("", "store", "out"),
         ("", "mark", "grid"),
-        ("", "tick", "tick.<n>.cell_contents"),
         ("", "enter", "table"),
         ("", "put", "slots"),
         ("", "improve", "best"),
@@ -266,6 +265,16 @@ def test_a_loop_must_not_collect_in_a_module(
     error = error_of(notebook, "%%remote --map" + loop)
     assert f"`collecting.{place}`" in error and "--private collecting" in error
     assert not error_of(notebook, "%%remote --map --private collecting" + loop)
+
+
+@pytest.mark.usefixtures("tools")
+def test_a_loop_must_not_count_in_a_closure_of_a_module(notebook: Notebook) -> None:
+    run(notebook, "%reset -f\nimport collecting\nfrom collecting import tick")
+    loop = "\nout = [{}(x) for x in range(12)]"
+    assert "--private tick" in error_of(notebook, "%%remote --map" + loop.format("tick"))
+    error = error_of(notebook, "%%remote --map" + loop.format("collecting.tick"))
+    assert "`collecting.tick.<n>.cell_contents`" in error and "--private collecting" in error
+    assert not error_of(notebook, "%%remote --map --private collecting" + loop.format("collecting.tick"))
 
 
 @pytest.mark.usefixtures("tools")

@@ -19,7 +19,7 @@ from rustray._base.wire.messages.queries import AwaitRunEnd
 from rustray._cells.delivery import RECEIPT_S
 from rustray._cli import main
 from rustray._cli.run_commands import EXIT_CODES, NOT_RUNNING
-from rustray._cluster.deploy.connection import Contact
+from rustray._client.node_link import Requests
 from rustray._storage.durable.runs import UNSAVED, RunStore, StoredRun, read_all
 from tests.support import WAIT_S, Gate, eventually, start_program
 from tests.support.notebook import Notebook
@@ -78,15 +78,15 @@ def wait_until_listed(capsys: pytest.CaptureFixture[str]) -> None:
 
 def once_waiting(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) -> None:
     """Call `action` when the command has asked for the end of the run."""
-    query_within = Contact.query_within
+    query_within = Requests.query_within
     actions = [action]
 
-    def query(contact, timeout, question):
+    def query(requests, timeout, question):
         if isinstance(question, AwaitRunEnd) and actions:
             actions.pop()()
-        return query_within(contact, timeout, question)
+        return query_within(requests, timeout, question)
 
-    monkeypatch.setattr(Contact, "query_within", query)
+    monkeypatch.setattr(Requests, "query_within", query)
 
 
 @pytest.mark.parametrize(("number", "state", "code"), [(1, "done", 0), (0, "failed", 3)])
