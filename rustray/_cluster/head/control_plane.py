@@ -102,11 +102,11 @@ class Head:
         classes = TaskClasses()
         metrics = self.metrics = NodeMetrics(shared, history or History(), epoch)
         run_times = self.run_times = FunctionEstimates(shared, classes)
-        groups = self._groups = PlacementGroups(shared)
         jobs = Jobs(shared, classes, lambda actor: self.actors.on_dead(actor))
         starts = self.starts = ActorStarts(shared, jobs, lambda actor: self._leases.check_actor(actor))
         callers = self.callers = ActorCallers(shared)
         actors = self.actors = ActorRegistry(shared, jobs, starts, callers)
+        groups = self._groups = PlacementGroups(shared, actors)
         leases = self._leases = Leases(shared, classes, run_times, jobs, starts, actors, _may_grow=may_grow)
         members = self.members = NodeMembership(
             shared,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError
 from rustray._base.model.ids import NO_JOB
@@ -16,6 +17,7 @@ from rustray._base.model.rows import GroupRow
 from rustray._base.wire.messages.queries import CreateGroup, FindGroup, FoundGroup, ListGroups, RemoveGroup
 from rustray._base.wire.messages.specs import GroupSpec
 from rustray._cluster.head import commands, state_records
+from rustray._cluster.head.actors import ActorRegistry
 from rustray._cluster.head.commits import HeadPart, QueryHandlers, Responder, refusal
 from rustray._cluster.head.state_records import Result
 from rustray._cluster.scheduler import events
@@ -23,8 +25,11 @@ from rustray._cluster.scheduler import events
 log = logging.getLogger(__name__)
 
 
+@dataclass
 class PlacementGroups(HeadPart):
     """The placement groups of one cluster."""
+
+    _actors: ActorRegistry
 
     def restore(self) -> None:
         """Add the groups of the replicated state to the scheduler of a new leader, before it has any node."""
@@ -90,6 +95,10 @@ class PlacementGroups(HeadPart):
             self.release((query.group,))
             answer(None)
 
+        # Otherwise these actors would keep their names until their nodes have killed them.
+        for actor, spec in list(self._actors.specs.items()):
+            if spec["registered"] and events.Constraint.of(spec.get("constraint")).group == query.group:
+                self._actors.fail(actor, "its placement group was removed", restart=False)
         self._commits.submit(commands.remove_group(query.group, "it was removed"), removed)
 
     def _find(self, query: FindGroup, answer: Responder) -> None:

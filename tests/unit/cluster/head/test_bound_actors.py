@@ -64,6 +64,16 @@ def test_an_actor_dies_with_its_group(bench: Bench, max_restarts: int, slow: boo
     assert not bench.head.scheduler.ledger.classes
 
 
+@pytest.mark.parametrize("is_alive", [False, True])
+def test_the_name_of_an_actor_is_free_before_its_node_has_killed_it(bench: Bench, is_alive: bool) -> None:
+    actor = in_group(bench, registered="model")
+    if is_alive:
+        bench.up(actor, 2000)
+    bench.create(registered="outside")
+    remove_group(bench)
+    assert [name for _namespace, name in bench.head.state.names] == ["outside"]
+
+
 def test_an_actor_with_a_restart_delay_dies_with_its_group(bench: Bench) -> None:
     actor = in_group(bench, max_restarts=-1)
     for worker in (2000, 2001):
