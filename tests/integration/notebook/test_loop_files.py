@@ -76,7 +76,7 @@ APPENDS = {
 ORDINARY = {
     "own outputs": 'os.makedirs("out", exist_ok=True)\nif not os.path.exists(f"out/{x}.npy"): np.save(f"out/{x}", x)',
     "own rows": 'add(f"{x}.txt", x)',
-    "download": 'if not os.path.exists("grid"):\n    meet(x)\n    Path("grid").write_text("abc")',
+    "download": 'is_missing = not os.path.exists("grid")\nmeet(x)\nif is_missing: Path("grid").write_text("abc")',
     "log": 'add("run.log", x)',
     "logging": 'meet(x)\nlogging.FileHandler("messages.txt", "w").stream.write("a")',
     "device": "add(os.devnull, x)",
