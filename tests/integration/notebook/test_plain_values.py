@@ -181,6 +181,22 @@ def counter(n=0):
         nonlocal n
         n += 1
     return tick
+def counted(function):
+    @functools.wraps(function)
+    def wrapper(x):
+        wrapper.calls += 1
+        return function(x)
+    wrapper.calls = 0
+    return wrapper
+def memoized(function):
+    known = {}
+    @functools.wraps(function)
+    def wrapper(x):
+        if x not in known: known[x] = function(x)
+        return known[x]
+    return wrapper
+@memoized
+def half(x): return x / 2
 tick, table, options = counter(), dict.fromkeys(range(12)), types.SimpleNamespace(rate=0)
 def enter(x): table[x] = len(table) + x
 def describe(x):
@@ -278,8 +294,15 @@ def test_a_loop_must_not_count_in_a_closure_of_a_module(notebook: Notebook) -> N
 
 
 @pytest.mark.usefixtures("tools")
+def test_a_loop_must_not_count_in_a_wrapper_with_the_name_of_its_function(notebook: Notebook) -> None:
+    run(notebook, "%reset -f\nimport collecting\nsquare = collecting.counted(collecting.square)")
+    assert "--private square" in error_of(notebook, "%%remote --map\nout = [square(x) for x in range(12)]")
+
+
+@pytest.mark.usefixtures("tools")
 @pytest.mark.parametrize(
-    "function", ["square", "load", "predict", "configure", "tune", "factorial", "option", "describe", "cube"]
+    "function",
+    ["square", "load", "predict", "configure", "tune", "factorial", "option", "describe", "cube", "half"],
 )
 def test_a_module_may_have_memos_models_and_settings(notebook: Notebook, function: str) -> None:
     run(notebook, f"%reset -f\nfrom collecting import {function}")

@@ -258,6 +258,23 @@ def test_an_array_that_may_come_from_another_iteration_is_refused(setup: str, bo
     assert_refused(loop("i in range(5)", body), f"{NOTHING_LEFT}|has changed|keeps a view", REFILL + setup)
 
 
+@pytest.mark.slow
+def test_a_tensor_with_the_memory_of_a_refilled_array_is_refused() -> None:
+    pytest.importorskip("torch")
+    setup = REFILL + "import torch"
+    assert_refused(
+        loop("i in range(5)", "b[:] = i; ys.append((slow(b), torch.from_numpy(b)))"), "keeps a view", setup
+    )
+    assert_runs_in_workers(
+        loop("i in range(5)", "b[:] = i; ys.append((slow(b), torch.tensor(b).tolist()))"), setup
+    )
+
+
+def test_a_refilled_array_in_fortran_order_is_no_view_of_itself() -> None:
+    setup = REFILL + "b = np.zeros((2, 3), order='F')"
+    assert_runs_in_workers(loop("i in range(5)", "b[:] = i; ys.append((slow(b), b))"), setup)
+
+
 # -- estimators --------------------------------------------------------------------------------------------
 
 ESTIMATORS = """
