@@ -84,9 +84,12 @@ def explain(
     --------
     >>> rustray.explain(ref)  # "train() has been running for 9 min in worker process 4711, at model.py:88 in step()."
     """
+    return explain_with(Explainer(current().requests.query), task)
+
+
+def explain_with(explainer: Explainer, task: object) -> Explanation:
     session = current()
     session.check_open()
-    explainer = Explainer(session.requests.query)
     if isinstance(task, Map):
         return task._explain(explainer)
     if isinstance(task, list | tuple):
@@ -136,10 +139,14 @@ def _matches(function: str, name: str) -> bool:
 
 
 class Explainer:
-    """Collects one explanation with the queries of any client. No task appears twice in it."""
+    """Collects one explanation with the queries of any client. No task appears twice in it.
 
-    def __init__(self, query: Querier) -> None:
+    With `inspects`, it asks the workers what they are doing. Each needs a moment to measure its use of the CPU.
+    """
+
+    def __init__(self, query: Querier, inspects: bool = True) -> None:
         self._query = query
+        self._inspects = inspects
         self._seen: set[str] = set()
         self._deadlock = ""
 
@@ -219,7 +226,7 @@ class Explainer:
         self._seen.add(explanation.task)
         blockers = list(explanation.waits_for)
         needs_all = True
-        worker = facts.get("actor_worker") or (facts.get("pid") and facts.get("worker"))
+        worker = self._inspects and (facts.get("actor_worker") or (facts.get("pid") and facts.get("worker")))
         if worker and not blockers and (inspection := self._query(InspectWorker(worker))) is not None:
             if facts["state"] in ("running", "actor"):
                 explanation.add_inspection(inspection)

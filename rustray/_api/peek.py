@@ -14,7 +14,7 @@ from typing import Any
 import rustray._pickling as serialization
 from rustray._api import core
 from rustray._api.actors import ActorHandle
-from rustray._api.explain import Map, explain
+from rustray._api.explain import Explainer, Map, explain_with
 from rustray._api.explanation import Explanation
 from rustray._base.errors import ActorNotFoundError, OptionError, UnsupportedError
 from rustray._base.model.ids import WORKSPACE_PREFIX, ClientNumber
@@ -108,7 +108,7 @@ def _actors_named(name: str) -> list[ActorHandle]:
 
 def _running_work(target: Any) -> Explanation:
     """Return the one task or actor that the target means. It may not have started yet."""
-    found = explain(target)
+    found = explain_with(Explainer(current().requests.query, inspects=False), target)
     if found.facts["state"] == "unknown" and found.related:  # a name
         running = [one for one in found.related if one.facts["state"] in ("running", "actor")]
         if len(running) > 1:

@@ -17,6 +17,8 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray._base.wire.messages.queries import InspectWorker
+from rustray._client.session import current
 from rustray.errors import OptionError, SerializationError, SessionError, UnsupportedError
 from tests.support import WAIT_S, Gate, eventually, tick
 from tests.support.fixtures import cluster_fixture
@@ -68,6 +70,22 @@ def test_a_copy_is_from_the_start_of_an_iteration(gate: Gate) -> None:
     for target in [ref, "count_up", ref.task_id()] * 5:
         rows, step = rustray.peek(target, "rows, step")
         assert (rows == step).all()
+
+
+def test_no_worker_measures_its_use_of_the_cpu(gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
+    ref = started(count_up, gate)
+    asked = []
+    query = current().requests.query
+
+    def recorded(question: Any, *args: Any, **kwargs: Any) -> Any:
+        asked.append(type(question))
+        return query(question, *args, **kwargs)
+
+    monkeypatch.setattr(current().requests, "query", recorded)
+    assert rustray.peek(ref, "rate") == 1.0
+    assert InspectWorker not in asked
+    rustray.explain(ref)
+    assert InspectWorker in asked
 
 
 def test_an_expression_may_change_the_work(gate: Gate) -> None:
