@@ -114,10 +114,11 @@ class ResultTable:
             state.raise_failure()
 
     def flush(self) -> None:
-        """Return when all results that this process has saved are on disk. Without any, this does no I/O."""
+        """Return when all results that this process has saved are on disk. The records of hits may follow later."""
         state = self._state
         with state.errors():
-            state.flush()
+            if state.size or _is_exiting:
+                state.flush()
             state.raise_failure()
 
     def other_parts(self, name: str, function: bytes) -> dict[str, bytes]:

@@ -32,8 +32,8 @@ def save(folder: str, values: dict[bytes, bytes], name: str = "f", limit: int = 
 
 
 def load(folder: str, *keys: bytes) -> dict[bytes, bytes]:
-    """Load as a new process does."""
-    ResultTable(folder).flush()
+    """Load as a new process does, after the exit of this one."""
+    ResultTable(folder)._state.flush()
     del results._states[folder]
     return {key: entry.data for key, entry in ResultTable(folder).load(b"f", keys).items()}
 
@@ -74,6 +74,19 @@ at_exit = lambda: save(b"late")
 """
     run(folder, code)
     assert len(load(folder, b"parent", b"child", b"late")) == 3
+
+
+def test_a_flush_does_not_wait_for_the_record_of_a_hit(folder: str) -> None:
+    save(folder, {b"a": b"1"})
+    code = """
+results.FLUSH_AFTER_S = 1000
+assert table.load(b"f", [b"a"])
+before = os.listdir(table._state.tree.path)
+table.flush()
+assert os.listdir(table._state.tree.path) == before
+"""
+    run(folder, code)
+    assert [row.saved for row in ResultTable(folder).summary()] == [1.0]  # the exit has written it
 
 
 def test_a_failure_in_the_background_is_reported_once(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
