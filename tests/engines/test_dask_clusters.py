@@ -107,6 +107,7 @@ def test_a_closed_client_ends_the_session(cluster: Any) -> None:
         rustray.init(client)
 
 
+@pytest.mark.filterwarnings("ignore:Couldn't detect a suitable IP address")  # on a machine without a network
 @pytest.mark.parametrize("protocol", ["inproc", "tcp"])
 def test_workers_in_this_process_are_refused(protocol: str) -> None:
     options = LOCAL | {"host": "127.0.0.1" if protocol == "tcp" else None}
