@@ -17,6 +17,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from rustray._base.entity import entity
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages.client_node import Declare, Hold, HoldFor
 from rustray._base.wire.messages.directions import ClientToNode
@@ -53,15 +54,13 @@ class _Reading:
             self._send(Hold(self._holds[first : first + HOLD_BATCH]))
 
 
+@entity
 class _Lending:
     """See `Sharing.lending`."""
 
-    __slots__ = ("_lent", "_local", "_renamed")
-
-    def __init__(self, local: threading.local, lent: list[Entry], renamed: dict[bytes, bytes] | None) -> None:
-        self._local = local
-        self._lent = lent
-        self._renamed = renamed
+    _local: threading.local
+    _lent: list[Entry]
+    _renamed: dict[bytes, bytes] | None
 
     def __enter__(self) -> None:
         self._local.lent = self._lent

@@ -18,6 +18,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from rustray._base import config
+from rustray._base.entity import entity
 from rustray._base.wire.messages.client_node import ProgramImports
 from rustray._client import clock
 from rustray._client.functions import code_of
@@ -108,17 +109,17 @@ def _origins(variables: dict[str, object]) -> Iterator[str]:
             yield str(getattr(value if is_definition else type(value), "__module__", ""))
 
 
+@entity
 class ImportReporter:
     """Sends `ProgramImports` when a driver has not changed its modules and process context for `QUIET_S`."""
 
-    def __init__(self, send: Callable[[ProgramImports], None], process_context: ProcessContext) -> None:
-        self._send = send
-        self._process_context = process_context
-        self._state: object = None
-        self._names = 0
-        self._due = inf
-        self._searched: object = None
-        self._last: ProgramImports | None = None
+    _send: Callable[[ProgramImports], None]
+    _process_context: ProcessContext
+    _state: object = None
+    _names: int = 0
+    _due: float = inf
+    _searched: object = None
+    _last: ProgramImports | None = None
 
     def tick(self) -> None:
         if config.WARM_WORKERS.get() is None:

@@ -12,12 +12,12 @@ import contextlib
 import re
 import sys
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from functools import partial
 from itertools import filterfalse
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from rustray._base.entity import entity
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system.modules import LAZY_IMPORT, lazy_import_of
 from rustray._integrations import class_name
@@ -45,7 +45,7 @@ class ABSENT:
     """The value of a variable that does not exist."""
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class Variable:
     """A name in a module, a class, a function or a dict of global variables. A number is a cell of a function.
 

@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from rustray._base.entity import entity
 from rustray._base.model import ids
 from rustray._base.model.ids import NO_CLIENT, ClientNumber
 from rustray._base.model.waiters import Waiters
@@ -80,7 +81,7 @@ class Submitter(Protocol):
         """Queue the answer of a task that took `spent` seconds. It is sent soon, or with the next `flush`."""
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class ResultSender:
     """Sends results and output in batches to the holder of a worker's lease, or to a caller of its actor.
 

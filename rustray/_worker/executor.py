@@ -21,6 +21,7 @@ from types import GeneratorType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 import rustray._pickling as serialization
+from rustray._base.entity import entity
 from rustray._base.errors import (
     OptionError,
     RustRayError,
@@ -134,7 +135,7 @@ class Exit(BaseException):
         return Exit(self.text, self.code, self.answer)
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class TaskExecutor:
     """Runs the tasks of one process.
 

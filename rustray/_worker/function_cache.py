@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 import rustray._pickling as serialization
+from rustray._base.entity import entity
 from rustray._client.snapshots import ReceivedCode
 
 FUNCTIONS_KEPT = 200
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class _Function:
     code: bytes
     name: str  # for messages

@@ -16,9 +16,10 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from types import FrameType
 
+from rustray._base.entity import entity
 from rustray._base.errors.task_error import is_rustray_file
 from rustray._base.system.programs import Programs
 from rustray._client.records import Running
@@ -29,7 +30,7 @@ class WorkerStopped(SystemExit):
     """Raised in the running task when its worker must end, so that its `finally` and `with` blocks run."""
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class Interruption:
     """Tracks the task in the main thread, and interrupts it."""
 

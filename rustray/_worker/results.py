@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sized
-from dataclasses import dataclass, field
+from dataclasses import field
 
 import rustray._pickling as serialization
+from rustray._base.entity import entity
 from rustray._base.errors import ObjectLostError, OptionError, RustRayError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model import ids
@@ -33,7 +34,7 @@ from rustray._pickling.hashing import fast_digest
 from rustray._worker.channel import Submitter
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@entity
 class Results:
     """The results of one task. Pass a returned value to `of_value`. Pass yielded values to `add`, then call `end`.
 

@@ -21,6 +21,7 @@ from logging.handlers import RotatingFileHandler
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from rustray._base import logs
+from rustray._base.entity import entity
 from rustray._base.errors import RustRayError
 from rustray._base.system.limits import raise_file_limit
 from rustray._base.system.processes import set_process_title
@@ -67,6 +68,7 @@ def can_start_threads(count: int) -> bool:
     return True
 
 
+@entity
 class Ticks:
     """Does the periodic work of a process at most every `TICK_S`, and at least every `IDLE_TICK_S`.
 
@@ -80,21 +82,14 @@ class Ticks:
         Called at the times that `wake_at` requests.
     """
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        tick: Callable[[], None],
-        pause_s: Callable[[], float],
-        on_wake: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._loop = loop
-        self._tick = tick
-        self._pause_s = pause_s
-        self._on_wake = on_wake
-        self._busy_until = 0.0
-        self._is_slow = False
-        self._timer: asyncio.TimerHandle | None = None
-        self._wake: asyncio.TimerHandle | None = None
+    _loop: asyncio.AbstractEventLoop
+    _tick: Callable[[], None]
+    _pause_s: Callable[[], float]
+    _on_wake: Callable[[], None] = lambda: None
+    _busy_until: float = 0.0
+    _is_slow: bool = False
+    _timer: asyncio.TimerHandle | None = None
+    _wake: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         self._timer = self._loop.call_later(TICK_S, self._run)

@@ -9,10 +9,10 @@ from __future__ import annotations
 import contextlib
 import operator
 from collections.abc import Collection
-from dataclasses import dataclass
 from types import CellType, FunctionType
 from typing import Any
 
+from rustray._base.entity import entity
 from rustray._pickling.layouts import delete_attribute, layout_of, replace_items, set_attribute
 from rustray._pickling.local_modules.nodes import UNKNOWN, ObjectState
 
@@ -20,7 +20,7 @@ MAX_SINGLE_ITEMS = 100
 """A dict with more changed items gets one `ReplaceItems` instead of an edit for each item."""
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class SetAttribute:
     owner: Any
     key: str
@@ -42,7 +42,7 @@ class SetAttribute:
             set_attribute(self.owner, self.key, self.value)
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class DeleteAttribute:
     owner: Any
     key: str
@@ -59,7 +59,7 @@ class DeleteAttribute:
                 delete_attribute(self.owner, self.key)
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class SetItem:
     owner: Any
     key: Any
@@ -69,7 +69,7 @@ class SetItem:
         layout_of(type(self.owner)).container.__setitem__(self.owner, self.key, self.value)
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class DeleteItem:
     owner: Any
     key: Any
@@ -80,7 +80,7 @@ class DeleteItem:
             layout_of(type(self.owner)).container.__delitem__(self.owner, self.key)
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class ReplaceItems:
     """Replaces all items of a container. Lists and sets have no finer edits, and neither has a reordered dict."""
 

@@ -10,7 +10,6 @@ import gc
 import io
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from types import (
     BuiltinFunctionType,
     CellType,
@@ -24,6 +23,7 @@ from types import (
 )
 from typing import Any, NamedTuple
 
+from rustray._base.entity import entity
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system.modules import LAZY_IMPORT, lazy_import_of
 from rustray._integrations import class_name
@@ -110,7 +110,7 @@ class ObjectState(NamedTuple):
         return *self.attributes.values(), *self.items
 
 
-@dataclass(slots=True, eq=False)
+@entity
 class ObjectNode:
     """An object as an import has left it.
 
