@@ -43,30 +43,21 @@ def run_notebook(
         if command := re.search(r"%rustray get (.*)", message):
             named += command[1].split()
             assert not notebook.run(command[0]).error
-        elif holder := re.search(r"is still in `(\w+)`", message):
-            named.append(holder[1])
         else:
             assert not message, cell
         outputs.append((printed, shown.value, sum("image/png" in data for data in shown.displays)))
     return outputs, named
 
 
+SLOW = "sales", "classifier", "epidemic", "training", "pipeline", "oscillator", "figures"
+
+
 @pytest.mark.parametrize(
-    ("name", "named"),
-    [
-        pytest.param("sales", ["by_shop"], marks=pytest.mark.slow),
-        ("simulation", []),
-        pytest.param("classifier", [], marks=pytest.mark.slow),
-        pytest.param("epidemic", [], marks=pytest.mark.slow),
-        pytest.param("training", [], marks=pytest.mark.slow),
-        pytest.param("pipeline", [], marks=pytest.mark.slow),
-        pytest.param("oscillator", [], marks=pytest.mark.slow),
-        pytest.param("figures", ["fig"], marks=pytest.mark.slow),
-    ],
+    "name", ["simulation", *(pytest.param(name, marks=pytest.mark.slow) for name in SLOW)]
 )
-def test_the_output_is_the_same(notebook: Notebook, name: str, named: list[str]) -> None:
+def test_the_output_is_the_same(notebook: Notebook, name: str) -> None:
     expected, _named = run_notebook(notebook, name, "")
-    assert run_notebook(notebook, name, "%%remote\n") == (expected, named)
+    assert run_notebook(notebook, name, "%%remote\n") == (expected, [])
     assert run_notebook(notebook, name, "%%remote\n", "")[0] == expected
     assert run_notebook(notebook, name, "", "%%remote\n")[0] == expected
     try:
