@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -14,7 +15,7 @@ from rustray._client.session import current
 from rustray._magics.commands.run_list import RunList
 from rustray._maps.saved.writing.segments import saved_addresses
 from rustray._storage.durable.runs import RunStore
-from rustray.errors import SessionError
+from rustray.errors import MapError, SessionError
 from rustray.testing import Cluster
 from rustray.util.multiprocessing import Pool
 from tests.support import eventually
@@ -201,6 +202,21 @@ def test_a_notebook_replaces_its_gateway() -> None:
         wait_for_loss(notebook)
         shown = notebook.run("rustray.kv.get('key', namespace='kept')")
         assert shown.value == "b'value'" and AGAIN in shown.text["stderr"]
+
+
+def test_a_map_whose_owner_outlives_its_node_is_saved_as_lost() -> None:
+    def wait(n: int) -> int:
+        time.sleep(1000 * n)
+        return n
+
+    with Cluster(nodes=1) as cluster, rustray.init(cluster.address):
+        results = rustray.map(wait, [0, 1], resume=True, block=False)
+        eventually(lambda: any(map(saved_addresses, RunStore.here().folders())))
+        cluster.kill_node(cluster.nodes[0])
+        with pytest.raises((MapError, SessionError)):  # the job or its reader may notice the loss first
+            results.wait()
+    eventually(lambda: rustray.runs("wait")[0].state != "running")
+    assert rustray.runs("wait")[0].state == "lost"
 
 
 def test_a_script_does_not_connect_again() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from rustray._base.entity import entity
 from rustray._base.model.launches import (
     LABEL,
     NO_GPU_JOB,
@@ -22,12 +23,12 @@ LARGER = 1.1
 """A larger node has at least this many times the memory. Machines of one type differ by a little."""
 
 
+@entity
 class Growth:
     """Read-only views of the scheduler."""
 
-    def __init__(self, ledger: Ledger, groups: ScheduledGroups) -> None:
-        self._ledger = ledger
-        self._groups = groups
+    _ledger: Ledger
+    _groups: ScheduledGroups
 
     def workload(self) -> Workload:
         waiting = list(self._groups.demands())
