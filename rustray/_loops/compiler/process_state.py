@@ -30,9 +30,9 @@ def _keeps_position(value: Any, called: Collection[str]) -> bool:
         return False
     if getattr(value, "mode", "") in ("w", "wb", "a", "ab"):
         return False
-    return isinstance(value, Iterator) or any(
-        hasattr(value, method) for method in ("tell", "grab", "fetchone")
-    )
+    # All objects of NEURON have one type with `__next__`, also its interpreter `h`.
+    is_iterator = isinstance(value, Iterator) and not hasattr(value, "hocobjptr")
+    return is_iterator or any(hasattr(value, method) for method in ("tell", "grab", "fetchone"))
 
 
 def sets_seed(statements: Iterable[ast.stmt], helpers: Collection[FunctionType]) -> bool:
