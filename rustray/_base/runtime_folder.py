@@ -1,7 +1,5 @@
 """The private folder for the files that the running processes of one user need on one machine."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Where work can compute, also on a cluster that starts empty and grows while work waits."""
 
-from __future__ import annotations
-
 from rustray._base.model.resources import CPU, HAS_CPUS, YES
 from rustray._base.wire.messages.queries import GetResources
 from rustray._client.session import auto_init

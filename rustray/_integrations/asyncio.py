@@ -1,7 +1,5 @@
 """asyncio: a task does not find the closed event loop of an earlier task. This file does not import asyncio."""
 
-from __future__ import annotations
-
 from rustray._base.system.modules import imported
 
 

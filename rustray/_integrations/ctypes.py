@@ -1,7 +1,5 @@
 """ctypes: an error for types that workers cannot import, and the address in a loaded library."""
 
-from __future__ import annotations
-
 from rustray._integrations import class_not_sendable
 
 LIBRARY_ADDRESS = "_handle"

@@ -1,7 +1,5 @@
 """Cython: workers find the modules that `%%cython` has compiled. This file does not import Cython."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

@@ -1,7 +1,5 @@
 """Keeps Dask from drawing the global random numbers of a task, or of the notebook whose seed repeats a loop."""
 
-from __future__ import annotations
-
 import random
 import sys
 

@@ -5,8 +5,6 @@ DuckDB gets new workers. A new connection would not do: it would lack the tables
 the other tables, because a cell may have inserted rows into a table of a setup cell.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

@@ -1,7 +1,5 @@
 """MLflow: the active run belongs to one thread of one process. If code logs without a run, MLflow starts a new run."""
 
-from __future__ import annotations
-
 from rustray._base.system.modules import imported
 
 

@@ -1,7 +1,5 @@
 """msgspec: an error for Structs that workers cannot import. Their fields exist only if a `class` statement ran."""
 
-from __future__ import annotations
-
 from rustray._integrations import class_not_sendable
 
 

@@ -1,7 +1,5 @@
 """multiprocessing: lets a worker stand in for a process of a standard pool."""
 
-from __future__ import annotations
-
 import multiprocessing
 import sys
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 After `system.addForce(bond)`, C++ has the only link between the two. Each of them pickles itself as a whole.
 """
 
-from __future__ import annotations
-
 import sys
 
 _RUNTIME_MODULES = tuple(f"swig_runtime_data{version}" for version in range(4, 10))

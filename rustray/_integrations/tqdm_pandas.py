@@ -1,7 +1,5 @@
 """`tqdm.pandas()` adds methods to the classes of pandas, but only in its own process. This file imports neither."""
 
-from __future__ import annotations
-
 _METHODS = "progress_apply", "progress_map", "progress_applymap", "progress_aggregate", "progress_transform"
 
 

@@ -10,8 +10,6 @@ A "\\n" after a bar may finish that bar, or only lead to the row of an inner bar
 has stayed below it from one tick to the next, or when other output follows.
 """
 
-from __future__ import annotations
-
 import re
 
 from rustray._console.bars import BAR_SEPARATOR

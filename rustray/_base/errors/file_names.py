@@ -1,7 +1,5 @@
 """Short names for files of code, and for the cells of a notebook."""
 
-from __future__ import annotations
-
 import os
 import re
 

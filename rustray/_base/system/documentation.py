@@ -1,7 +1,5 @@
 """Where the documentation is on this machine. Docstrings name its pages as docs/NAME.md."""
 
-from __future__ import annotations
-
 import os
 import site
 import sys

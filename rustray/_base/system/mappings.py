@@ -1,7 +1,5 @@
 """Maps files into memory. Python's `mmap` is not used, because it keeps a file descriptor open for each mapping."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import functools

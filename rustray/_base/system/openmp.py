@@ -1,7 +1,5 @@
 """With OMP_PROC_BIND, OpenMP binds the thread that loads it to one core. Child processes would inherit this core."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -1,7 +1,5 @@
 """Notices changes in folders without listing them."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

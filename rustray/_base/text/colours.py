@@ -1,7 +1,5 @@
 """The colours of progress bars, cards and the dashboard."""
 
-from __future__ import annotations
-
 # People with colour blindness can distinguish these colours, on light and on dark pages. The colours follow Okabe and
 # Ito, "Color Universal Design", 2008. A colour means the same in every panel. A name, a number or a mark always shows
 # the same information as the colour.

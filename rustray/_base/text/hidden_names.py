@@ -1,7 +1,5 @@
 """The global variables that the compiler adds to a loop. Each contains the name that messages show for it."""
 
-from __future__ import annotations
-
 import re
 
 UNNAMED = "the comprehension"

@@ -8,8 +8,6 @@ as they are, without a header, because adding one would copy them. If such a bat
 bytes, it is compressed too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import sys

@@ -1,7 +1,5 @@
 """Prints a note about the user's code only once in a kernel. Such a note is a guess, so it must not nag."""
 
-from __future__ import annotations
-
 import sys
 
 _printed: set[str] = set()

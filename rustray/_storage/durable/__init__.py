@@ -4,8 +4,6 @@ Start with `store`, which contains the files of named values. `results` stores c
 saved runs of cells and maps. `access` reaches these two on another machine.
 """
 
-from __future__ import annotations
-
 import os
 
 from rustray._base import config

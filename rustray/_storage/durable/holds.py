@@ -4,8 +4,6 @@ The script removes its holds when it ends normally. So a hold of a process that 
 died. The process is in the name of the file, because then one atomic `rename` passes the run to exactly one successor.
 """
 
-from __future__ import annotations
-
 import os
 from hashlib import sha256
 

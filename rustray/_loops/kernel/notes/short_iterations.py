@@ -1,7 +1,5 @@
 """Notices that the iterations of a loop are too short for the work of the kernel. The result is only for a note."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 LONG_LOOP_S = 2.0

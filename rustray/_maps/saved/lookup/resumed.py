@@ -1,7 +1,5 @@
 """The note that says which saved values a map with `resume` uses."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from rustray._base.text import clock, counted
