@@ -237,17 +237,21 @@ run_tests() {
     return "$failed"
 }
 
-all_parts=(source notebook browser maps cluster libraries random soak slurm engines ssh)
+all_parts=(source notebook loops browser maps cluster libraries random soak slurm engines ssh)
 
 # Prints the tests of a part of `test all`. A test belongs to the part with the longest path, so `cluster` has all the rest.
 paths_of() {
     case "$1" in
         source) say tests/{coverage,docs,editors} ;;
-        notebook) say tests/{end_to_end,integration/notebook,jupyter_server} tests/unit/{cells,cli,dashboard,loops,magics} ;;
+        notebook) say tests/{end_to_end,integration/notebook,jupyter_server} tests/unit/{cells,cli,dashboard,magics} ;;
+        loops) say tests/integration/notebook/test_{*loop*,calls,nest_runs,ordered_lines,refusals}.py tests/unit/loops ;;
         browser) say tests/browser ;;
         maps) say tests/integration/maps tests/unit/{fingerprints,maps} ;;
         cluster) say tests ;;
-        libraries) say tests/{differential,integration/programs} tests/unit/{integrations,pickling} ;;
+        libraries)
+            say tests/{differential,integration/programs} tests/unit/{integrations,pickling}
+            say tests/integration/notebook/test_{library_state,model_tutorials,opened_datasets}.py
+            ;;
         random) ;;  # its tests have a mark instead
         soak) say tests/integration/notebook/test_soak.py ;;
         slurm) say tests/launchers ;;
