@@ -101,7 +101,7 @@ async def test_get_and_head_change_nothing(
         if not issubclass(handler, WebSocketHandler):
             for method in ("GET", "HEAD"):
                 try:
-                    await jp_fetch(path, method=method, params={"target": "for the details"})
+                    await jp_fetch(path, method=method, params={"target": "a task", "path": "a.ipynb"})
                 except HTTPClientError as error:
                     if issubclass(handler, RunHandler) and method == "GET":
                         assert error.code == 404  # no run has the id of the example

@@ -75,7 +75,7 @@ def test_keras_models_with_shared_layers_need_a_workspace(notebook: Notebook, fo
     begin(notebook, "keras", folder)
     apart = "`autoencoder` and `encoder` shared an object"
     expected = run(notebook, AUTOENCODER + FIT).value
-    assert apart in notebook.run("%%remote\n" + FIT).error
+    assert "`autoencoder`, `encoder` shared an object" in notebook.run("%%remote\n" + FIT).error
     assert apart in notes(run(notebook, "%%remote" + AUTOENCODER))[0]
     try:
         run(notebook, "%%remote -w keras" + AUTOENCODER)

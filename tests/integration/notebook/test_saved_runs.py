@@ -46,8 +46,8 @@ print(os.getpid(), cell_client(current()).in_store(lambda store: os.getpid()), n
 @pytest.fixture(autouse=True)
 def own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "data"))
-    monkeypatch.setenv("CALLS", str(tmp_path / "calls"))
-    (tmp_path / "calls").touch()
+    monkeypatch.setenv("CALLS", str(tmp_path / "calls.log"))
+    (tmp_path / "calls.log").touch()
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def test_after_a_kill_resume_repeats_only_the_last_elements(
     notebook: Notebook, tmp_path: Path, victim: str, seed: int
 ) -> None:
     def calls() -> list[str]:
-        return (tmp_path / "calls").read_text().split()
+        return (tmp_path / "calls.log").read_text().split()
 
     kernel, server, node = processes_of(notebook)
     moment = random.Random(f"{victim} {seed}").randrange(25, COUNT - 10)
@@ -156,9 +156,9 @@ def test_a_batch_notebook_resumes_only_its_own_run(tmp_path: Path) -> None:
         )
         cells = [new_code_cell("%load_ext rustray\n%rustray init --num-cpus 1"), new_code_cell(sweep)]
         nbformat.write(new_notebook(cells=cells), tmp_path / name)
-        before = ticks(tmp_path / "calls")
+        before = ticks(tmp_path / "calls.log")
         subprocess.run([Path(sys.executable).with_name("jupyter-execute"), name], cwd=tmp_path, check=False)
-        return ticks(tmp_path / "calls") - before
+        return ticks(tmp_path / "calls.log") - before
 
     assert [computed("a.ipynb", "1 / n"), computed("b.ipynb", "n"), computed("a.ipynb", "n")] == [4, 4, 1]
     assert rustray.runs("results")[0].notebook == "a.ipynb"
@@ -197,7 +197,7 @@ def test_resume_does_not_run_beside_its_earlier_attempt(notebook: Notebook, tmp_
     notebook.run("%rustray attach")
     gate.open()
     assert notebook.run("%rustray get fits\nlist(fits)").value == "[[0], [1], [2]]"
-    assert sorted((tmp_path / "calls").read_text().split()) == ["0", "1", "2"]
+    assert sorted((tmp_path / "calls.log").read_text().split()) == ["0", "1", "2"]
 
 
 def test_get_finds_saved_maps_and_says_what_is_missing(notebook: Notebook) -> None:
