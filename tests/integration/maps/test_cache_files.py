@@ -461,16 +461,17 @@ def f(x):
     return zarr.open_array(repository.readonly_session("main").store, path="rain", mode="r")[x]
 
 rustray.init("local", num_cpus=1)
+rustray.map(f, [0])  # during an import, the worker cannot tell which bytes are data
 rustray.map(f, range(3), cache=True)
-hit = rustray.map(f, range(3), cache=True)._state
+again = rustray.map(f, range(3), cache=True)._state
 from rustray._maps import progress
-assert "3 from the cache" in progress.summary(hit) and "depends_on" in str(progress.sentences(hit))
+assert "from the cache" not in progress.summary(again) and "depends_on" in str(progress.sentences(again))
 """
 
 
 @pytest.mark.slow
 @pytest.mark.linux
-def test_a_hit_repeats_the_note_for_an_open_icechunk_repository() -> None:
+def test_values_from_an_open_icechunk_repository_stay_out_of_the_cache() -> None:
     pytest.importorskip("icechunk")
     run_program(ICECHUNK, folder=Path.cwd())
 
