@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import statistics
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -76,6 +77,11 @@ def _run_round(row: Row, runners: list[_Runner], deadline: float) -> dict[str, _
     return samples
 
 
+def _has_name(python: str, name: str) -> bool:
+    command = [python, "-I", "-c", f"from rustray import {name}"]
+    return subprocess.run(command, capture_output=True).returncode == 0
+
+
 class Bench:
     """The processes of one group. They start when a row needs them, and again after a failure."""
 
@@ -117,8 +123,10 @@ class Bench:
 
     @contextlib.contextmanager
     def _prepared(self, row: Row, size: int, deadline: float) -> Iterator[list[_Runner]]:
+        against = self._options.against
+        has_baseline = against and (not row.needs or _has_name(against, row.needs))
         # RustRay is in the middle, so that it runs right next to the baseline and to the first rival.
-        sides = {BASELINE: row.ours._replace(system=BASELINE)} if self._options.against else {}
+        sides = {BASELINE: row.ours._replace(system=BASELINE)} if has_baseline else {}
         sides[OURS] = row.ours._replace(system=OURS)
         if self._options.has_rivals:
             sides |= row.rivals
@@ -127,7 +135,7 @@ class Bench:
             by_system.setdefault(side.system, []).append(side)
         new = by_system.keys() - self._hosts.keys()
         for system in new:
-            python = self._options.against if system == BASELINE else None
+            python = against if system == BASELINE else None
             self._hosts[system] = (Kernel if self._group.is_notebook else Script)(python or sys.executable)
 
         def prepare(system: str) -> None:

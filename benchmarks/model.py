@@ -51,6 +51,8 @@ class Row(NamedTuple):
         Whether the work is proportional to `size`, and ten times as much fits on a laptop.
     warms_up
         Whether the first round is dropped. A row of many seconds cannot afford this.
+    needs
+        A public name of RustRay. A version without it is no baseline for this row.
     """
 
     key: str
@@ -63,6 +65,7 @@ class Row(NamedTuple):
     reason: str = ""
     grows: bool = True
     warms_up: bool = True
+    needs: str = ""
 
 
 class Group(NamedTuple):

@@ -45,7 +45,9 @@ def _peek(key: str, title: str, size: int) -> Row:
     reason = (
         "`peek` finds the cell by its name, and pauses it. Ray's actor has a thread and a method for this."
     )
-    return Row(key, title, size, PEEK, {"Ray": RAY_PEEK}, checksum="result.sum()", reason=reason)
+    return Row(
+        key, title, size, PEEK, {"Ray": RAY_PEEK}, checksum="result.sum()", reason=reason, needs="peek"
+    )
 
 
 ROWS = [

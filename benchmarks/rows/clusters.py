@@ -44,7 +44,13 @@ port = free_port()
 options = f"--head --num-cpus={{WORKERS}} --node-ip-address=127.0.0.1 --include-dashboard=false --port={{free_port()}}"
 command = [sys.executable, "-m", "ray.scripts.scripts", "start", *options.split()]
 subprocess.run([*command, f"--ray-client-server-port={{port}}", "--object-store-memory=200000000"], check=True)
-ray.init(f"ray://127.0.0.1:{{port}}")
+for attempts_left in 2, 1, 0:  # the server that Ray forks for a client sometimes dies at its start
+    try:
+        ray.init(f"ray://127.0.0.1:{{port}}")
+        break
+    except ConnectionAbortedError:
+        if not attempts_left:
+            raise
 api = ray
 """
 DASK = """
@@ -59,6 +65,8 @@ import os, pathlib, pickle, shlex, shutil, subprocess, sys
 
 # `ssh server` starts a real sshd as its proxy, so no port is open. The server has its own home.
 top = pathlib.Path.cwd().parent
+if os.geteuid() == 0:  # the sshd of root needs this folder, which its service would create
+    os.makedirs("/run/sshd", exist_ok=True)
 for name in "bin", "server":
     (top / name).mkdir()
 for name in "host_key", "user_key":
