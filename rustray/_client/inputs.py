@@ -19,7 +19,8 @@ from typing import Any
 from rustray._base.errors.error_packing import with_note
 from rustray._base.errors.short_values import MAX_ITEMS, named
 from rustray._base.wire.messages.tasks import Call, Dependency, Pickled, Plain, Stored, Value
-from rustray._client.records import FirstCall, Position, Task, with_dependencies
+from rustray._client.actor_target import call_name
+from rustray._client.records import FirstCall, Task, with_dependencies
 from rustray._integrations import pandas_timestamps
 
 MAX_PICKLE = 4096
@@ -138,15 +139,14 @@ def first_calls(task: Task) -> Sequence[FirstCall]:
     """Return the calls from which the arguments of a task stem, with its own. This keeps no object alive."""
     if task.output is not None:  # maps, cells and pools name their inputs themselves
         return ()
-    positions: Sequence[Position] = ()
-    inherited: Sequence[FirstCall] = ()
-    if task.deps:
-        inherited = _inherited_calls(task)
-        if inherited and isinstance(task.args, Plain) and len(task.args.values) == len(task.deps):
-            return inherited
-        positions = [position for position, _entry in task.deps]
+    if not task.deps and task.weight < 1024:  # most calls. The general way would slow them down by 5 %
+        return ((task.target.name, task.method, task.args, ()),)
+    inherited = _inherited_calls(task)
+    if inherited and isinstance(task.args, Plain) and len(task.args.values) == len(task.deps):
+        return inherited
+    positions = [position for position, _entry in task.deps]
     is_small = task.weight < 1024 * (1 + len(task.deps))  # each reference weighs 1024 bytes
-    own = (task.target.name_of(task), task.args if is_small else Stored(b""), positions)
+    own = (task.target.name, task.method, task.args if is_small else Stored(b""), positions)
     return (*inherited[:MAX_FIRST_CALLS], own)
 
 
@@ -158,7 +158,8 @@ def _inherited_calls(task: Task) -> Sequence[FirstCall]:
 def with_first_inputs(task: Task, error: bytes) -> bytes:
     """Add the first calls of its chain to the packed error of a task. Its own arguments may only be "<DataFrame>"."""
     texts = []
-    for name, args, positions in () if task.output else _inherited_calls(task):
+    for target, method, args, positions in () if task.output else _inherited_calls(task):
+        name = call_name(target, method) if method else target
         refs = tuple(Dependency(at, Stored(b"")) for at in positions if not isinstance(at, bytes))
         texts.append(f"{name}({input_of_call(Call(0, args=args, deps=refs))})")
     if texts[MAX_FIRST_CALLS:]:

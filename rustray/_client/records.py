@@ -129,8 +129,8 @@ class Entry:
 
 Position = int | str | bytes
 """Where a call has a reference: the index or keyword of an argument, or the id under which it is in the pickle."""
-FirstCall = tuple[str, Plain | Value | None, Sequence[Position]]
-"""The name of a call, its arguments unless they are large, and the positions of its references."""
+FirstCall = tuple[str, str, Plain | Value | None, Sequence[Position]]
+"""The names of a call's target and method, its arguments unless they are large, and the positions of its references."""
 
 
 class TaskState(IntEnum):
