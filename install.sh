@@ -9,11 +9,11 @@
 #   ./install.sh test all   run everything, also with other libraries and with real Ray, Dask and Slurm clusters
 #   ./install.sh test all PART...   run only some parts of it: see CONTRIBUTING.md
 #
-# It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
+# It prefers the Python of .python-version to 3.15. The variable PYTHON chooses another one. pip downloads the packages
 # from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without
 # it, the browser tests are skipped. `test more` installs ShellCheck. `test all` also installs Slurm, an SSH server and nftables.
-# Only root can run their tests. `test all` fails if a package is missing. It needs Python 3.11 to 3.14, because some of
-# the libraries have no wheels for 3.15.
+# Only root can run their tests. `test all` fails if a package is missing. It needs Python 3.14, because Ray has
+# no wheels for 3.15.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
@@ -28,14 +28,14 @@ venv=.venv
 say() { printf '%s\n' "$*"; }
 die() { printf 'install.sh: %s\n' "$*" >&2; exit 1; }
 
-is_python() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
+is_python() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 14))' >/dev/null 2>&1; }
 makes_venvs() { "$1" -c 'import ensurepip, venv' >/dev/null 2>&1; }
 
-# Prints the path of PYTHON, or of the newest Python for which the pinned packages have wheels.
+# Prints the path of PYTHON, or of a Python for which the pinned packages have wheels.
 find_python() {
-    local name bare="" names=(python3.15 python3.14 python3.13 python3.12 python3.11 python3 /usr/bin/python3)
+    local name bare="" names=("python$(cat .python-version)" python3.15 python3 /usr/bin/python3)
     if [ -n "${PYTHON:-}" ]; then
-        is_python "$PYTHON" || die "PYTHON=$PYTHON is not a Python 3.11 or newer"
+        is_python "$PYTHON" || die "PYTHON=$PYTHON is not a Python 3.14 or newer"
         names=("$PYTHON")
     fi
     for name in "${names[@]}"; do
@@ -43,7 +43,7 @@ find_python() {
         if makes_venvs "$name"; then command -v "$name"; return; fi
         bare=${bare:-$name}
     done
-    [ -n "$bare" ] || die "Python 3.11 or newer is not on PATH. On Debian or Ubuntu: apt-get install python3 python3-venv"
+    [ -n "$bare" ] || die "Python 3.14 or newer is not on PATH. Install it, for example with: uv python install 3.14"
     add_venv_module "$bare" >&2
     command -v "$bare"
 }
@@ -168,7 +168,7 @@ add_pytorch() {
     if "$venv/bin/python" -m pip show -qq torch; then return; fi
     say "Installing PyTorch"
     if [ "$(uname)" = Linux ]; then
-        if pip_install -c constraints.txt "torch==2.13.0+cpu" 2>/dev/null; then return; fi
+        if pip_install -c constraints.txt "torch==2.16.0+cpu" 2>/dev/null; then return; fi
         say "pip does not find the CPU build of PyTorch, so it installs the default build, which has several GB."
         say "To avoid this, set PIP_EXTRA_INDEX_URL to PyTorch's index of CPU builds."
     fi
@@ -362,11 +362,10 @@ case "$*" in
         done
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
-            || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
+            || die "Ray has no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
         add_pytorch  # first, because the group `libraries` would bring the default build
         install jupyter,examples,engines test-more lint docs libraries test-engines release
         add_old_versions bokeh
-        add_old_versions colab
         add_old_versions lowest
         add_ssh_wheels
         add_chromium

@@ -42,7 +42,7 @@ def cosines(size: int) -> Matrix:
     sample, frequency = np.ogrid[:size, :size]
     basis = np.cos(np.pi * (2 * sample + 1) * frequency / (2 * size)) * math.sqrt(2 / size)
     basis[:, 0] /= math.sqrt(2)
-    return basis.astype(np.float32)
+    return np.asarray(basis, dtype=np.float32)
 
 
 @rustray.remote

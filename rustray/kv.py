@@ -18,7 +18,7 @@ All functions raise these errors:
 
 from __future__ import annotations
 
-from typing import TypeVar, overload
+from typing import overload
 
 from rustray._base.errors import OptionError
 from rustray._base.model.option_checks import plain, text, type_text
@@ -28,8 +28,6 @@ from rustray._client.session import current
 MAX_KEY_BYTES = 4 << 10
 MAX_VALUE_BYTES = (16 << 20) - (64 << 10)
 """A value of this size fits into one replicated command, together with its key and namespace."""
-
-T = TypeVar("T")
 
 
 def put(key: str | bytes, value: bytes, *, namespace: str | None = None, overwrite: bool = True) -> bool:
@@ -45,8 +43,8 @@ def put(key: str | bytes, value: bytes, *, namespace: str | None = None, overwri
 @overload
 def get(key: str | bytes, default: None = None, *, namespace: str | None = None) -> bytes | None: ...
 @overload
-def get(key: str | bytes, default: T, *, namespace: str | None = None) -> bytes | T: ...
-def get(key: str | bytes, default: T | None = None, *, namespace: str | None = None) -> bytes | T | None:
+def get[T](key: str | bytes, default: T, *, namespace: str | None = None) -> bytes | T: ...
+def get[T](key: str | bytes, default: T | None = None, *, namespace: str | None = None) -> bytes | T | None:
     """Return the value of a key, or `default` if the key does not exist."""
     value: bytes | None = current().requests.query(KvGet(_namespace(namespace), _key(key)))
     return default if value is None else value

@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import TypeVar
 
 import psutil
 
@@ -21,7 +20,6 @@ from rustray._cluster.deploy.registry import Process
 
 __all__ = ["Cluster", "ClusterProcess", "Head", "Host", "Node"]
 
-T = TypeVar("T")
 
 GONE_TIMEOUT_S = 10.0
 DRAIN_TIMEOUT_S = 90.0
@@ -332,7 +330,7 @@ def wait_until_gone(pids: Iterable[int]) -> None:
     )
 
 
-def until(condition: Callable[[], T | None], timeout: float, problem: str) -> T:
+def until[T](condition: Callable[[], T | None], timeout: float, problem: str) -> T:
     """Call `condition` until it returns a true value, and return this value. Raises TimeoutError."""
     deadline = time.monotonic() + timeout
     while not (value := condition()):

@@ -178,7 +178,7 @@ def processes_left() -> list[str]:
         try:
             if process.status() != psutil.STATUS_ZOMBIE and (process.pid in children or is_marked(process)):
                 command = " ".join(process.cmdline())
-                # Since Python 3.14, even a ThreadPool starts this process. It ends with its parent.
+                # Even a ThreadPool starts this process. It ends with its parent.
                 if not ("multiprocessing.resource_tracker" in command and process.ppid() == os.getpid()):
                     left.append(f"process {process.pid} ({command})")
         except psutil.Error:  # the process has ended, or it belongs to another user

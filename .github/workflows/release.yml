@@ -23,7 +23,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.14"
+          python-version-file: .python-version
       - name: Check that the tag equals the version
         run: |
           version=$(sed -n 's/^__version__ = "\(.*\)"$/\1/p' rustray/__init__.py)

@@ -23,9 +23,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.14"
+          python-version-file: .python-version
       # Without root, the tests of partitions, SSH and Slurm would be skipped.
-      - run: sudo env "PATH=$PATH" PYTHON=python3.14 ./install.sh test all ${{ matrix.part }}
+      - run: sudo env "PATH=$PATH" ./install.sh test all ${{ matrix.part }}
 
   coverage:
     if: github.event_name != 'push'  # a release does not wait for it
@@ -37,7 +37,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.14"  # older versions measure no branches
+          python-version-file: .python-version
       - run: python -m venv .venv
       - run: .venv/bin/pip install -c constraints.txt -e ".[jupyter,examples]" --group test-more --group lint --group docs
       - run: .venv/bin/python -m tests.coverage -n 4 --dist loadfile --max-worker-restart=0 -m "not slow"

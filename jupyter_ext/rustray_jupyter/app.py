@@ -157,7 +157,7 @@ def _status(server: Mapping[str, str]) -> int | None:
             return int(answer.status)
     except urllib.error.HTTPError as error:
         return error.code
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -172,7 +172,7 @@ def open_in_browser(url: str) -> None:
             path, f'<!doctype html><meta http-equiv="refresh" content="0; url={html.escape(url)}">\n'
         )
         webbrowser.open(Path(path).as_uri())
-    except (OSError, webbrowser.Error):
+    except OSError, webbrowser.Error:
         pass  # the user has the printed URL
 
 

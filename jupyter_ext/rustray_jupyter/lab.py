@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from jupyterlab.labapp import LabApp  # type: ignore[import-untyped]
+from jupyterlab.labapp import LabApp
 
 
-class LabWithAddress(LabApp):  # type: ignore[misc]
+class LabWithAddress(LabApp):
     @classmethod
-    def initialize_server(cls, argv: list[str] | None = None) -> Any:
+    def initialize_server(cls, argv: list[str] | None = None) -> Any:  # type: ignore[override]  # as in LabApp
         server = LabApp.initialize_server(argv)
         identity = server.identity_provider
         if not (identity.token and identity.token_generated):

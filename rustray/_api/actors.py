@@ -15,9 +15,7 @@ from typing import (
     Generic,
     NamedTuple,
     Never,
-    ParamSpec,
     TypeAlias,
-    TypeVar,
     Unpack,
     cast,
     overload,
@@ -63,25 +61,25 @@ if TYPE_CHECKING:
     from rustray._client.objects import ObjectRef
     from rustray._client.streams import ObjectRefGenerator
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 ASYNC_CONCURRENCY = 1000
 """Default number of calls at a time for an actor with async methods. Ray has the same default."""
 
 
 @overload
-def method(function: Callable[Concatenate[Any, P], Never], /) -> typed.Method[P, Any, ObjectRef[Any]]: ...
+def method[**P](
+    function: Callable[Concatenate[Any, P], Never], /
+) -> typed.Method[P, Any, ObjectRef[Any]]: ...
 @overload
-def method(
+def method[**P, R](
     function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /
 ) -> typed.Method[P, Coroutine[Any, Any, R], ObjectRef[R]]: ...
 @overload
-def method(
+def method[**P, R](
     function: Callable[Concatenate[Any, P], Iterator[R] | AsyncIterator[R]], /
 ) -> typed.Method[P, Any, ObjectRefGenerator[R]]: ...
 @overload
-def method(function: Callable[Concatenate[Any, P], R], /) -> typed.Method[P, R, ObjectRef[R]]: ...
+def method[**P, R](function: Callable[Concatenate[Any, P], R], /) -> typed.Method[P, R, ObjectRef[R]]: ...
 @overload
 def method(**options: Unpack[typed.MethodKeywords]) -> typed.MethodDecorator: ...
 @overload

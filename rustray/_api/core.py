@@ -10,7 +10,7 @@ from __future__ import annotations
 import inspect
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Never, Unpack, overload
 
 import rustray._pickling as serialization
 from rustray._api import named_values
@@ -36,20 +36,17 @@ from rustray._integrations.autoreload import update_on_reload
 if TYPE_CHECKING:
     from rustray._api import signatures as typed
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 @overload
 def remote(cls: typed.Cls, /) -> typed.Class[typed.Cls]: ...
 @overload
-def remote(function: Callable[P, Never], /) -> typed.Function[P, ObjectRef[Any]]: ...
+def remote[**P](function: Callable[P, Never], /) -> typed.Function[P, ObjectRef[Any]]: ...
 @overload
-def remote(
+def remote[**P, T](
     function: Callable[P, Iterator[T] | AsyncIterator[T]], /
 ) -> typed.Function[P, ObjectRefGenerator[T]]: ...
 @overload
-def remote(function: Callable[P, T], /) -> typed.Function[P, ObjectRef[T]]: ...
+def remote[**P, T](function: Callable[P, T], /) -> typed.Function[P, ObjectRef[T]]: ...
 @overload
 def remote(**options: Unpack[typed.RemoteKeywords]) -> typed.Decorator: ...
 @overload
@@ -154,11 +151,11 @@ def _make_remote(target: object, options: dict[str, object]) -> RemoteFunction |
 
 
 @overload
-def get(refs: ObjectRef[T], *, timeout: float | None = None) -> T: ...
+def get[T](refs: ObjectRef[T], *, timeout: float | None = None) -> T: ...
 @overload
-def get(refs: Sequence[ObjectRef[T]], *, timeout: float | None = None) -> list[T]: ...
+def get[T](refs: Sequence[ObjectRef[T]], *, timeout: float | None = None) -> list[T]: ...
 @overload
-def get(refs: ObjectRefGenerator[T], *, timeout: float | None = None) -> ObjectRefGenerator[T]: ...
+def get[T](refs: ObjectRefGenerator[T], *, timeout: float | None = None) -> ObjectRefGenerator[T]: ...
 @overload
 def get(
     refs: str, *, version: int | str | None = None, namespace: str | None = None, timeout: float | None = None
@@ -255,7 +252,7 @@ def _check_refs(refs: Sequence[object], session: Session, call: str) -> None:
             raise ref._table.stale_error(f"{call}()")
 
 
-def put(
+def put[T](
     value: T,
     *,
     name: str | None = None,
@@ -335,7 +332,7 @@ def put(
 
 
 @overload
-def wait(
+def wait[T](
     refs: Sequence[ObjectRef[T]],
     *,
     num_returns: int = 1,

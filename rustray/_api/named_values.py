@@ -10,7 +10,7 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import rustray._pickling as serialization
 from rustray._api import named_changes
@@ -32,8 +32,6 @@ from rustray._base.wire.messages import queries
 from rustray._client.objects import ObjectRef
 from rustray._client.session import Session, auto_init, current
 from rustray._client.values import ReadAhead
-
-T = TypeVar("T")
 
 _COLUMNS = {
     "version": Column("version"),
@@ -381,7 +379,7 @@ def transaction(*, namespace: str | None = None) -> Transaction:
     return Transaction(current(), namespace)
 
 
-def transact(function: Callable[[Transaction], T], *, retries: int = 5, namespace: str | None = None) -> T:
+def transact[T](function: Callable[[Transaction], T], *, retries: int = 5, namespace: str | None = None) -> T:
     """Call ``function(transaction)``, commit its changes, and return its result.
 
     After a conflict, the function is called again. So it must not have other effects, such as sending a message.

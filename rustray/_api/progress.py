@@ -7,7 +7,7 @@ import time
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from rustray._api.core import wait
 from rustray._base.errors import OptionError
@@ -25,10 +25,8 @@ COUNT_EVERY_S = 0.25
 SHARE = 10
 """Counting takes at most 1/SHARE of the time."""
 
-Refs = TypeVar("Refs")
 
-
-def progress(refs: Refs, *, desc: str = "", block: bool = True) -> Refs:
+def progress[Refs](refs: Refs, *, desc: str = "", block: bool = True) -> Refs:
     """Show how many tasks are done, running and failed, their pace, and the estimated time left.
 
     A failed task raises nothing here, only in `rustray.get`. Ctrl-C ends the waiting and leaves the tasks running. In a

@@ -11,7 +11,6 @@ import sys
 import uuid
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 import rustray._pickling as serialization
 from rustray._base.errors import OptionError, SerializationError
@@ -25,13 +24,11 @@ from rustray._pickling import setup_values, snapshot
 from rustray._pickling.global_names import code_names
 from rustray._pickling.hooks import OnArrival
 
-F = TypeVar("F", bound=Callable[[], object])
-
 _used_names: dict[str, frozenset[str]] = {}
 """The names in the code of the last version of each step."""
 
 
-def setup(function: F) -> F:
+def setup[F: Callable[[], object]](function: F) -> F:
     """Run a function here now, and once in each worker before its next task, map, cell or new actor.
 
     Use it to configure a library, or to import a plugin. It also works before `init`. A later function with the same

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from rustray._base.errors import UnsupportedError
 from rustray._base.metrics.task_events import RUNNING, FinishedTask, chrome_trace
@@ -22,8 +22,6 @@ from rustray._base.text.health import SCOPES, AnyNode, ClusterHealth, cluster_he
 from rustray._base.text.table import Column, Table, html_table
 from rustray._base.wire.messages import queries
 from rustray._client.session import current
-
-T = TypeVar("T")
 
 TIMELINE_FILE = "timeline.json"
 """The default file of the commands that write a trace."""
@@ -251,7 +249,7 @@ def _recent_functions(query: queries.Querier) -> list[FunctionStatus]:
     ]
 
 
-def _rows(query: queries.Querier, question: queries.Query[list[T]]) -> list[T]:
+def _rows[T](query: queries.Querier, question: queries.Query[list[T]]) -> list[T]:
     try:
         return query(question)
     except UnsupportedError:  # Ray and Dask

@@ -93,8 +93,9 @@ class ServerOwner:
         if is_quick and not (state.keeps_stored or self.is_attached):
             return Saved()
         # Values that have stayed on the server must outlive the cluster: on the server's disk, or else here.
-        saved: Saved
-        saved, is_saved = result_of(self._server.settle.remote(self._id, is_success, state.is_on_server))
+        settling = self._server.settle.remote(self._id, is_success, state.is_on_server)
+        answer: tuple[Saved, bool] = result_of(settling)
+        saved, is_saved = answer
         state.loop.report_writes = partial(_report_writes, self._client, self._id)
         if is_saved:
             state.mark_saved_on_server(self._id)

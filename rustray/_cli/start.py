@@ -215,7 +215,7 @@ def wait(started: Sequence[processes.StartedProcess], parent: int) -> int:
 def _has_head(process: processes.StartedProcess) -> bool:
     try:
         return process.settings.role == "head" or process.registered().joined
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False  # the process has just ended
 
 

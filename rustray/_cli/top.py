@@ -62,7 +62,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _screens(address: str, *, reconnects: bool) -> Generator[RenderableType, None, None]:
+def _screens(address: str, *, reconnects: bool) -> Generator[RenderableType]:
     """Yield the present state at each step. If the node that answers dies, another node can replace it."""
     from rich.text import Text
 

@@ -85,7 +85,7 @@ def signature_of(function: Callable[..., object]) -> tuple[inspect.Signature | N
     """
     try:
         signature = lazy_signature(function, follow_wrapped=False)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None, 0, math.inf
     least = 0.0
     most = 0.0

@@ -125,7 +125,7 @@ def outline(value: Value | None) -> Any:
 def input_of_call(call: Call) -> str:
     if call.args is None:
         return ""
-    both = (call.args.values, {}) if isinstance(call.args, Plain) else outline(call.args)
+    both: Any = (call.args.values, {}) if isinstance(call.args, Plain) else outline(call.args)
     if type(both) is not tuple:
         return "<large arguments>"
     args = list(both[0])

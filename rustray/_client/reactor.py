@@ -232,7 +232,7 @@ class Reactor:
                 events |= _WRITE
             try:
                 key = self._selector.get_key(connection.fd)
-            except (KeyError, RuntimeError):
+            except KeyError, RuntimeError:
                 return  # removed in the meantime
             self._selector.modify(connection.fd, events, key.data)
 
@@ -241,7 +241,7 @@ class Reactor:
             if not connection.closed:
                 try:
                     self._selector.unregister(connection.fd)
-                except (KeyError, ValueError):
+                except KeyError, ValueError:
                     pass  # never added, or the reactor is closed
         connection.close()
 

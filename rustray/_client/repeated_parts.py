@@ -16,11 +16,11 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from pickle import PickleBuffer
 from typing import Any, NamedTuple
 
 import rustray._pickling as serialization
 from rustray._base.errors import RustRayError
-from rustray._base.system.buffers import pickle_buffer
 from rustray._client.objects import ObjectRef, ObjectTable, fetch, is_owned
 from rustray._client.records import BLOCK, ERROR, INLINE_LIMIT, Entry, packed_size
 from rustray._client.values import ValueWriter
@@ -228,7 +228,7 @@ def load_stored(ref: ObjectRef) -> Any:
 
 def _shortened(packed: Packed, parts: list[memoryview], stored: dict[int, StoredPart]) -> Packed:
     ends = packed.pickle[:HEAD], packed.pickle[HEAD + len(parts[0]) :]
-    places = [stored.get(at) or pickle_buffer(part) for at, part in enumerate(parts)]
+    places = [stored.get(at) or PickleBuffer(part) for at, part in enumerate(parts)]
     short = serialization.serialize(OnArrival(_join, *ends, places))
     return short._replace(refs=[*short.refs, *packed.refs])
 

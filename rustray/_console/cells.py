@@ -23,7 +23,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from rustray._base.errors import SessionError
 from rustray._base.wire.messages.tasks import Notice, Printed
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 
     from rustray._client.session import Session
 
-Cell = TypeVar("Cell")
 
 MAX_CELLS = 10_000
 """Maximum number of remembered cells, and also of ended threads. The oldest are forgotten first."""
@@ -58,7 +57,7 @@ Write = Callable[[str, str], None]
 """Called with kind and text: see `Printed`."""
 
 
-class CellTable(Generic[Cell]):
+class CellTable[Cell]:
     """The cells of one session, by the number of the first task after the start of each cell.
 
     If a cell is forgotten, the output of its tasks is not shown. `rustray.logs` still returns it.

@@ -48,9 +48,6 @@ def install() -> None:
     # A handler of the user has precedence.
     if shell is not None and getattr(shell, "custom_exceptions", None) == ():
         shell.set_custom_exc((KeyboardInterrupt, *_RAISED), _show)
-        from rustray._integrations.ipython import show_notes
-
-        show_notes(shell.InteractiveTB)
 
 
 def running_shell() -> InteractiveShell:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from bokeh.core.properties import value
 from bokeh.core.property.vectorization import Field
@@ -40,8 +40,6 @@ from rustray._dashboard.panel_tables import SPAN_S, PanelTable
 from rustray._dashboard.readers import STREAM_S
 from rustray._dashboard.resource_tables import BYTE_FORMAT, CHARTS, Chart
 from rustray._dashboard.task_tables import LEVEL_NAMES
-
-G = TypeVar("G", bound=Glyph)
 
 FONT = "system-ui, sans-serif"
 TEXT_TAG = "text"
@@ -124,7 +122,7 @@ def add_dashed_line(plot: figure, source: Source, column: str, color: str) -> No
     plot.line("ago", column, source=source, color=color, line_width=1.6, line_dash="dashed")
 
 
-def add_tooltip(
+def add_tooltip[G: Glyph](
     plot: figure, renderer: GlyphRenderer[G], tooltip: Tooltip, mode: Literal["mouse", "vline"] = "mouse"
 ) -> None:
     """Show (label, text) rows while the pointer is over the renderer; with "vline", anywhere above or below it."""

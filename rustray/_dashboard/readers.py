@@ -6,7 +6,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from statistics import median_low
-from typing import Generic, TypedDict, TypeVar
+from typing import TypedDict
 
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.functions import PAUSE_S
@@ -36,8 +36,6 @@ from rustray._base.text.names import Names
 from rustray._dashboard.panel_tables import PanelTable
 from rustray._dashboard.throughput import Throughput
 
-A_contra = TypeVar("A_contra", contravariant=True)
-
 
 class Answers(TypedDict, total=False):
     """The current data of the queries in `feed.QUERIES`, and what the feed adds for all panels."""
@@ -64,7 +62,7 @@ class Answers(TypedDict, total=False):
     function_totals: list[FunctionRow]
 
 
-class AnswerReader(Generic[A_contra]):
+class AnswerReader[A_contra]:
     """Turns the successive answers to one query into the data of a panel. By default, that is the latest answer."""
 
     _answer: object = None

@@ -14,12 +14,12 @@ import threading
 import uuid
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
+from pickle import PickleBuffer
 from typing import Any, SupportsIndex
 from weakref import WeakValueDictionary
 
 import distributed
 
-from rustray._base.system.buffers import pickle_buffer
 from rustray._engines.dask_graphs import large_graphs
 from rustray._engines.messages import Buffer, LargeValue, Sources
 from rustray._pickling.hooks import OnArrival
@@ -60,7 +60,7 @@ class DaskValue:
             return self._future
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:
-        data = pickle_buffer(self._data) if int(protocol) >= 5 else bytes(self._data)
+        data = PickleBuffer(self._data) if int(protocol) >= 5 else bytes(self._data)
         return _value, (self._id, data, self._sizes, self._sources)
 
 
@@ -70,9 +70,7 @@ def _value(id: str, data: bytes | memoryview, sizes: Sequence[int], sources: Sou
 
 def _for_scheduler(data: memoryview) -> OnArrival:
     """Wrap `data` so that the scheduler unpickles a `PickleBuffer`, which it forwards without further copies."""
-    # The scheduler has no RustRay, and so no `pickle_buffer`. One copy makes its buffer safe.
-    copy = OnArrival(bytes, pickle_buffer(data))
-    return OnArrival(pickle.PickleBuffer, copy)
+    return OnArrival(PickleBuffer, PickleBuffer(data))
 
 
 def pack(client: distributed.Client, payload: object) -> tuple[bytes, list[distributed.Future[Any]]]:

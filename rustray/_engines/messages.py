@@ -9,10 +9,10 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from pickle import PickleBuffer
 from typing import Any, SupportsIndex, TypedDict
 
 from rustray._base.model.ids import ClientNumber
-from rustray._base.system.buffers import pickle_buffer
 from rustray._base.wire.messages.specs import Position
 from rustray._base.wire.messages.tasks import Call, Result, StreamItem, TaskAnswer, TaskNotice
 
@@ -72,7 +72,7 @@ class Buffer:
         self.raw = raw
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:
-        return Buffer, (pickle_buffer(self.raw) if int(protocol) >= 5 else bytes(self.raw),)
+        return Buffer, (PickleBuffer(self.raw) if int(protocol) >= 5 else bytes(self.raw),)
 
 
 @dataclass(frozen=True)

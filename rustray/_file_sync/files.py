@@ -94,7 +94,7 @@ def present_stamp(path: str) -> Stamp | None:
     try:
         with open_folder(parent_of(path)) as folder:
             status = os.stat(name, dir_fd=folder, follow_symlinks=not path.endswith("/"))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     is_right_kind = stat.S_ISDIR if path.endswith("/") else stat.S_ISREG
     return stamp_of(status) if is_right_kind(status.st_mode) else None

@@ -59,7 +59,7 @@ class GitIndex:
     def _ask_path(self, *words: str, default: str) -> str:
         try:
             return os.fsdecode(self._git(*words)).removesuffix("\n")
-        except (OSError, subprocess.TimeoutExpired):  # there is no such setting, or Git does not work here
+        except OSError, subprocess.TimeoutExpired:  # there is no such setting, or Git does not work here
             return default
 
     def _track_nothing(self, reason: str) -> None:

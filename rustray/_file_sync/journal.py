@@ -11,19 +11,16 @@ from __future__ import annotations
 
 import os
 import pickle
-from typing import Generic, TypeVar
 
 from rustray._file_sync import files
 from rustray._storage.durable import record_file
 from rustray._storage.durable.record_file import MARKER_BYTES, FileRecord
 
-T = TypeVar("T")
-
 SPARE_BYTES = 64 << 10
 """The changes may exceed the size of the state by this much, so that a small file is rarely replaced."""
 
 
-class StateJournal(Generic[T]):
+class StateJournal[T]:
     """The state and its changes have the same type. A writer must call `read` after it takes the lock."""
 
     def __init__(self, path: str) -> None:

@@ -23,7 +23,7 @@ MAX_PARTS = 20
 """So many parts of a tuple, a list or a dict are searched."""
 MAX_LENGTH = 1024
 _NAMESPACES = ("types.SimpleNamespace", "argparse.Namespace")
-_TAKES_KEY = ("BINARY_SUBSCR", "STORE_SUBSCR", "COMPARE_OP", "CONTAINS_OP", "BUILD_CONST_KEY_MAP")
+_TAKES_KEY = ("STORE_SUBSCR", "COMPARE_OP", "CONTAINS_OP")
 
 
 def possible_paths(values: Iterable[Any], depth: int = 2) -> Iterator[str]:
@@ -63,7 +63,7 @@ def _is_key(steps: list[dis.Instruction], position: int) -> bool:
     if steps[position - 1].argval in ("get", "groupby"):
         return True
     # The step that uses the constant is the first one that leaves no other value above it on the stack.
-    # A list or a tuple with the constant then takes its place. Since Python 3.14, a subscript is the operator "[]".
+    # A list or a tuple with the constant then takes its place. A subscript is the operator "[]".
     above = 0
     for step in islice(steps, position + 1, None):
         effect = dis.stack_effect(step.opcode, step.arg, jump=False)

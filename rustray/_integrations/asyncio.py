@@ -13,4 +13,4 @@ def forget_closed_loop() -> None:
     state = getattr(policy, "_local", None)
     loop = getattr(state, "_loop", None)
     if getattr(state, "_set_called", False) if loop is None else loop.is_closed():
-        vars(events)["_event_loop_policy"] = None  # `set_event_loop_policy` warns since Python 3.14
+        vars(events)["_event_loop_policy"] = None  # `set_event_loop_policy` warns

@@ -8,14 +8,12 @@ from __future__ import annotations
 import types
 from collections.abc import Callable, Collection, MutableMapping
 from types import CellType, CodeType, FunctionType
-from typing import Any, TypeVar
+from typing import Any
 
 from cloudpickle import cloudpickle
 
 from rustray._base.system.bytecode import FILE_NAME, PYTHON, make_code
 from rustray._integrations import Reduced, Reducer
-
-T = TypeVar("T")
 
 REDUCERS: dict[type, Reducer] = cloudpickle.Pickler._dispatch_table
 """The reducers of cloudpickle by exact type."""
@@ -48,7 +46,7 @@ def known_identity(value: object) -> str | None:
     return cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(value)
 
 
-def track(identity: str, value: T) -> T:
+def track[T](identity: str, value: T) -> T:
     """Return the object with this identity. If there is none, `value` gets the identity."""
     return cloudpickle._lookup_class_or_track(identity, value)
 

@@ -19,5 +19,5 @@ def is_on_gpu(value: Any) -> bool:
         return hasattr(kind, "__cuda_array_interface__")
     try:
         return value.__dlpack_device__()[0] not in _HOST_DEVICES
-    except (BufferError, RuntimeError, TypeError, ValueError):  # DLPack does not support this array
+    except BufferError, RuntimeError, TypeError, ValueError:  # DLPack does not support this array
         return False

@@ -25,7 +25,7 @@ def open_notebooks(connection_file: Path) -> dict[str, list[str]]:
             path = os.path.join(server["root_dir"], session["path"])
             if session["type"] == "notebook" and os.path.isfile(path):
                 notebooks.setdefault(f"kernel-{session['kernel']['id']}", []).append(path)
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return {}
     return notebooks
 
@@ -39,7 +39,7 @@ def dashboard_path(connection_file: Path, cluster: str) -> str:
         server = _server(connection_file)
         _get(server, f"rustray/api/clusters/{cluster}")
         return f"{server['base_url']}rustray/dashboard?cluster={cluster}"
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return ""
 
 
@@ -48,7 +48,7 @@ def anywidget_version(connection_file: Path) -> str:
     try:
         package = _get(_server(connection_file), "lab/extensions/anywidget/package.json")
         return str(json.loads(package)["version"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return ""
 
 

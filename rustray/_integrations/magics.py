@@ -65,7 +65,7 @@ def shared_script(line: str) -> str | None:
     """Return the file of `%run LINE` if it runs with the caller's variables, as with `-i` or for a notebook."""
     try:
         options, arguments = getopt.getopt(shlex.split(line), "nidtN:b:pD:l:rs:T:em:G")
-    except (getopt.GetoptError, ValueError):  # the magic reports it
+    except getopt.GetoptError, ValueError:  # the magic reports it
         return None
     flags = dict(options)
     if "-m" in flags or not arguments:
@@ -86,7 +86,7 @@ def _expanded_fields(line: str) -> list[ast.stmt]:
                 source = f"{field}:{after_colon}" if after_colon else field  # as in {names[1:]}
                 expression = ast.parse(source.strip(), mode="eval").body
                 statements.append(ast.copy_location(ast.Expr(expression), expression))
-    except (ImportError, SyntaxError, ValueError):  # without IPython, the magic itself reports the error
+    except ImportError, SyntaxError, ValueError:  # without IPython, the magic itself reports the error
         return []
     return statements
 

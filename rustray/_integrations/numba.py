@@ -104,7 +104,7 @@ def _load(function: Any, code: MachineCode) -> None:
     for data in code.results:
         try:
             parts = pickle.loads(data)
-        except (AttributeError, ImportError):  # the signature has a class of the notebook
+        except AttributeError, ImportError:  # the signature has a class of the notebook
             continue
         result = CompileResult._rebuild(context, *parts)
         context.insert_user_function(result.entry_point, result.fndesc, [result.library])

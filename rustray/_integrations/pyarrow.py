@@ -18,7 +18,7 @@ def _reduce_array(array: pyarrow.Array) -> Reduced:
     try:
         if array.get_total_buffer_size() > max(2 * array.nbytes, SMALL_BYTES):
             array = pyarrow.concat_arrays([array])  # copies the rows of the slice
-    except (pyarrow.ArrowNotImplementedError, pyarrow.ArrowTypeError):
+    except pyarrow.ArrowNotImplementedError, pyarrow.ArrowTypeError:
         pass  # Arrow cannot measure or copy this type, so the parent's memory is sent
     return array.__reduce_ex__(5)
 

@@ -41,7 +41,7 @@ def _count_folds(arguments: Mapping[str, Any]) -> int | None:
         return None
     try:
         return int(arguments["self"].get_n_splits(*map(arguments.get, ("X", "y", "groups"))))
-    except (AttributeError, TypeError, ValueError):  # if the arguments are wrong, the first fold raises this
+    except AttributeError, TypeError, ValueError:  # if the arguments are wrong, the first fold raises this
         return None
 
 

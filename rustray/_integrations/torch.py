@@ -94,7 +94,7 @@ def _reduce_tensor(tensor: torch.Tensor) -> Reduced:
     is_bfloat16 = tensor.dtype is torch.bfloat16  # NumPy does not have it
     try:
         array = _as_array(values.view(torch.int16) if is_bfloat16 else values)
-    except (ImportError, BufferError, RuntimeError, TypeError):  # NumPy is missing, or has no such type
+    except ImportError, BufferError, RuntimeError, TypeError:  # NumPy is missing, or has no such type
         return tensor.__reduce_ex__(5)
     return _tensor, (array, axes, is_bfloat16, tensor.requires_grad)
 

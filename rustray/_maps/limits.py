@@ -11,7 +11,6 @@ import math
 import random
 from collections import deque
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from rustray._base.model.pauses import growing_pause
 from rustray._maps.plan import Batch, Plan
@@ -38,8 +37,6 @@ PROBES = 10
 """At most this many single inputs are tried before the paused groups fail."""
 LARGE_PER_WORKER = 4
 """One element at a time asks for a larger node, and one more for each this many elements that are held back."""
-
-C = TypeVar("C")
 
 
 @dataclass(frozen=True)
@@ -104,7 +101,7 @@ class RateLimit:
             self._expiries.append(now + self._most * self._spacing_s)
 
 
-class Backoff(Generic[C]):
+class Backoff[C]:
     """The failed calls that wait for their retry. The delay doubles each time, and jitter adds up to a half."""
 
     def __init__(self, first_delay_s: float, seed: str) -> None:
@@ -132,7 +129,7 @@ class Backoff(Generic[C]):
         self._delayed.clear()
 
 
-class Halving(Generic[C]):
+class Halving[C]:
     """Pauses the halving of failed groups while all calls fail, as they do when a quota is used up.
 
     With `batch_size`, the halves of a failed group run again to find the bad input. If every call fails, that only
@@ -173,7 +170,7 @@ class Halving(Generic[C]):
         return True
 
 
-class LargeElements(Generic[C]):
+class LargeElements[C]:
     """The elements that have run out of memory and wait for a larger node. Only a few are released at a time.
 
     So a few large inputs share one Slurm job. While that job is pending, they leave room in the plan's window for the

@@ -229,7 +229,7 @@ def _by_parameter(
             for parameter in lazy_signature(function).parameters.values()
             if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD
         ]
-    except (TypeError, ValueError):  # a compiled function without a signature
+    except TypeError, ValueError:  # a compiled function without a signature
         names = []
     for index, value in enumerate(args):
         yield (repr(names[index]) if index < len(names) else str(index + 1)), value
@@ -289,7 +289,7 @@ def version_differences(stored: VersionInfo) -> str:
             continue
         try:
             here = sys.version.split()[0] if name == "Python" else __import__(name).__version__
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             here = "none"
         if version != here:
             differences.append(f"{name} {version} (here: {here})")

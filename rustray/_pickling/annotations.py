@@ -1,7 +1,7 @@
 """Pickles the parts of a definition that Python evaluates on first use.
 
-These are type parameters and `type` statements (PEP 695, Python 3.12), annotations (PEP 649, Python 3.14), and lazy
-imports (PEP 810, Python 3.15). cloudpickle drops them, or fails.
+These are type parameters and `type` statements (PEP 695), annotations (PEP 649), and lazy imports
+(PEP 810, Python 3.15). cloudpickle drops them, or fails.
 
 A lazy import stays lazy. The sender evaluates the other parts.
 An annotation or type may use a name that exists only for type checkers. Then its error is
@@ -10,6 +10,7 @@ sent, and the receiver raises the error when code asks for the value, as plain P
 
 from __future__ import annotations
 
+import annotationlib
 import copy
 import functools
 import inspect
@@ -17,6 +18,7 @@ import sys
 import types
 import typing
 import uuid
+from annotationlib import Format
 from collections.abc import Callable, Iterable, Mapping
 from keyword import iskeyword
 from typing import Any, NamedTuple
@@ -25,10 +27,6 @@ from rustray._base.system.modules import lazy_import_of
 from rustray._integrations import Reduced, Reducer
 from rustray._integrations.cloudpickle import SUBMODULES, identity_of, is_importable, track
 from rustray.stable import stable_name
-
-if sys.version_info >= (3, 14):
-    import annotationlib
-    from annotationlib import Format
 
 TypeParameter = typing.TypeVar | typing.TypeVarTuple | typing.ParamSpec
 
@@ -55,48 +53,48 @@ def _evaluate(expression: Callable[..., object], *arguments: object) -> _Outcome
 
 def lazy_signature(function: Callable[..., object], follow_wrapped: bool = True) -> inspect.Signature:
     """Like `inspect.signature`, but annotations may use names that are not defined."""
-    if sys.version_info >= (3, 14):
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 # -- annotations ---------------------------------------------------------------------------------------------
 
-if sys.version_info >= (3, 14):
 
-    @stable_name("Annotate")
-    class Annotate:
-        """The `__annotate__` of a function or class that has arrived. It returns what the sender has evaluated."""
+@stable_name("Annotate")
+class Annotate:
+    """The `__annotate__` of a function or class that has arrived. It returns what the sender has evaluated."""
 
-        def __init__(self, outcomes: dict[int, _Outcome]) -> None:
-            self._outcomes = outcomes
+    def __init__(self, outcomes: dict[int, _Outcome]) -> None:
+        self._outcomes = outcomes
 
-        def __call__(self, format: int, /) -> Mapping[str, object]:
-            if format in self._outcomes:
-                return dict(self._outcomes[format].get())
-            values = self._outcomes[Format.VALUE].get()
-            return annotationlib.annotations_to_string(values) if format == Format.STRING else dict(values)
+    def __call__(self, format: int, /) -> Mapping[str, object]:
+        if format in self._outcomes:
+            return dict(self._outcomes[format].get())
+        values = self._outcomes[Format.VALUE].get()
+        return annotationlib.annotations_to_string(values) if format == Format.STRING else dict(values)
 
-    def _outcomes(evaluate: Callable[[Format], object]) -> dict[int, _Outcome]:
-        """Evaluate annotations. The other formats are needed only if the values have an error."""
-        values = _evaluate(evaluate, Format.VALUE)
-        others = () if values.error is None else (Format.FORWARDREF, Format.STRING)
-        return {Format.VALUE.value: values} | {format.value: _evaluate(evaluate, format) for format in others}
 
-    def _annotate_of(owner: type | types.FunctionType) -> Annotate | None:
-        outcomes = _outcomes(lambda format: annotationlib.get_annotations(owner, format=format))
-        return None if outcomes[Format.VALUE] == ({}, None) else Annotate(outcomes)
+def _outcomes(evaluate: Callable[[Format], object]) -> dict[int, _Outcome]:
+    """Evaluate annotations. The other formats are needed only if the values have an error."""
+    values = _evaluate(evaluate, Format.VALUE)
+    others = () if values.error is None else (Format.FORWARDREF, Format.STRING)
+    return {Format.VALUE.value: values} | {format.value: _evaluate(evaluate, format) for format in others}
 
-    def _reduce_reference(reference: Any) -> Reduced:
-        """Reduce a ForwardRef without the global variables of its module, which may be a whole notebook."""
-        make = functools.partial(
-            annotationlib.ForwardRef,
-            module=reference.__forward_module__,
-            is_argument=reference.__forward_is_argument__,
-            is_class=reference.__forward_is_class__,
-        )
-        slots = {"__owner__": reference.__owner__, "__extra_names__": reference.__extra_names__}
-        return make, (reference.__forward_arg__,), (None, slots)
+
+def _annotate_of(owner: type | types.FunctionType) -> Annotate | None:
+    outcomes = _outcomes(lambda format: annotationlib.get_annotations(owner, format=format))
+    return None if outcomes[Format.VALUE] == ({}, None) else Annotate(outcomes)
+
+
+def _reduce_reference(reference: Any) -> Reduced:
+    """Reduce a ForwardRef without the global variables of its module, which may be a whole notebook."""
+    make = functools.partial(
+        annotationlib.ForwardRef,
+        module=reference.__forward_module__,
+        is_argument=reference.__forward_is_argument__,
+        is_class=reference.__forward_is_class__,
+    )
+    slots = {"__owner__": reference.__owner__, "__extra_names__": reference.__extra_names__}
+    return make, (reference.__forward_arg__,), (None, slots)
 
 
 def reduce_annotate(function: types.FunctionType) -> Reduced | None:
@@ -104,34 +102,33 @@ def reduce_annotate(function: types.FunctionType) -> Reduced | None:
 
     The code of such a function cannot be sent, because it refers to the whole namespace of its class.
     """
-    if sys.version_info >= (3, 14) and function.__code__.co_name == "__annotate__":
+    if function.__code__.co_name == "__annotate__":
         return Annotate, (_outcomes(functools.partial(annotationlib.call_annotate_function, function)),)
     return None
 
 
 CLASS_ANNOTATIONS = frozenset({"__annotate_func__", "__annotations_cache__"})
-"""The keys under which Python 3.14 keeps annotations in the `__dict__` of a class."""
+"""The keys under which Python keeps annotations in the `__dict__` of a class."""
 
 
 def add_class_annotations(cls: type, state: dict[str, object]) -> None:
     """Put the annotations of a class among the attributes that are sent."""
-    if sys.version_info >= (3, 14):
-        for name in CLASS_ANNOTATIONS:
-            state.pop(name, None)
-        if "__annotations__" not in state and (annotate := _annotate_of(cls)) is not None:
-            state["__annotate__"] = annotate
+    for name in CLASS_ANNOTATIONS:
+        state.pop(name, None)
+    if "__annotations__" not in state and (annotate := _annotate_of(cls)) is not None:
+        state["__annotate__"] = annotate
 
 
 def identify_annotations(cls: type) -> tuple[int, ...]:
     """Return numbers that change when the lazy annotations of a class change, or can be evaluated at last."""
-    if sys.version_info >= (3, 14) and (values := _evaluate(getattr, cls, "__annotations__").value):
+    if values := _evaluate(getattr, cls, "__annotations__").value:
         return id(values), len(values)
     return ()
 
 
 def without_annotations(function: types.FunctionType) -> types.FunctionType:
     """Return the function, or a copy without its lazy annotations. cloudpickle would raise their errors."""
-    if sys.version_info >= (3, 14) and function.__annotate__ is not None:
+    if function.__annotate__ is not None:
         bare = types.FunctionType(
             function.__code__, function.__globals__, None, function.__defaults__, function.__closure__
         )
@@ -143,9 +140,9 @@ def without_annotations(function: types.FunctionType) -> types.FunctionType:
 
 def add_lazy_parts(function: types.FunctionType, slots: dict[str, Any]) -> None:
     """Add what cloudpickle omits to the special attributes of a function that are sent."""
-    if sys.version_info >= (3, 12) and function.__type_params__:
+    if function.__type_params__:
         slots["__type_params__"] = function.__type_params__
-    if sys.version_info >= (3, 14) and function.__annotate__ is not None:
+    if function.__annotate__ is not None:
         del slots["__annotations__"]
         slots["__annotate__"] = _annotate_of(function)
     if sys.version_info >= (3, 15):
@@ -245,7 +242,7 @@ def _declaration(parameter: TypeParameter) -> tuple[str, str, dict[tuple[str, st
         elif constraints != ((), None):
             parts[identity, "constraints"] = constraints
             source += f": (*_parts[{identity!r}, 'constraints'].get(),)"
-    if sys.version_info >= (3, 13) and parameter.has_default():
+    if parameter.has_default():
         parts[identity, "default"] = _evaluate(getattr, parameter, "__default__")
         source += f" = _parts[{identity!r}, 'default'].get()"
     return identity, source, parts
@@ -268,11 +265,9 @@ def _reduce_parameter(value: TypeParameter) -> Reduced:
     if _is_declared(value):
         identity, source, parts = _declaration(value)
         return _declared_parameter, (identity, source), parts or None, None, None, _set_parts
-    names = ["bound", "covariant", "contravariant"]
-    if sys.version_info >= (3, 12):
-        names.append("infer_variance")
+    names = ["bound", "covariant", "contravariant", "infer_variance"]
     options = {name: option for name in names if (option := getattr(value, f"__{name}__", None))}
-    if sys.version_info >= (3, 13) and value.has_default():
+    if value.has_default():
         options["default"] = value.__default__
     arguments = value.__name__, *getattr(value, "__constraints__", ())
     return _parameter, (identity_of(value), type(value), arguments, options)
@@ -291,37 +286,35 @@ def _declared_parameter(identity: str, source: str) -> object:
     return track(identity, parameter)
 
 
-if sys.version_info >= (3, 12):
+def _reduce_alias(value: Any) -> Reduced:
+    if is_importable(value, value.__name__):
+        return str(value.__name__)
+    identity = _identity(value)
+    name = value.__name__
+    parameters = value.__type_params__
+    if not name.isidentifier() or not all(map(_is_declared, parameters)):  # a call has created it
+        return _called_alias, (identity, name, value.__value__, parameters)
+    sources = {}
+    parts = {(identity, "value"): _evaluate(getattr, value, "__value__")}
+    for parameter, source, its_parts in map(_declaration, parameters):
+        sources[parameter] = source
+        parts |= its_parts
+    return _declared_alias, (identity, name, value.__module__, sources), parts, None, None, _set_parts
 
-    def _reduce_alias(value: Any) -> Reduced:
-        if is_importable(value, value.__name__):
-            return str(value.__name__)
-        identity = _identity(value)
-        name = value.__name__
-        parameters = value.__type_params__
-        if not name.isidentifier() or not all(map(_is_declared, parameters)):  # a call has created it
-            return _called_alias, (identity, name, value.__value__, parameters)
-        sources = {}
-        parts = {(identity, "value"): _evaluate(getattr, value, "__value__")}
-        for parameter, source, its_parts in map(_declaration, parameters):
-            sources[parameter] = source
-            parts |= its_parts
-        return _declared_alias, (identity, name, value.__module__, sources), parts, None, None, _set_parts
 
-    @stable_name("called_alias")
-    def _called_alias(
-        identity: str, name: str, value: object, parameters: tuple[TypeParameter, ...]
-    ) -> object:
-        return _intern(identity, typing.TypeAliasType(name, value, type_params=parameters))
+@stable_name("called_alias")
+def _called_alias(identity: str, name: str, value: object, parameters: tuple[TypeParameter, ...]) -> object:
+    return _intern(identity, typing.TypeAliasType(name, value, type_params=parameters))
 
-    @stable_name("declared_alias")
-    def _declared_alias(identity: str, name: str, module: str | None, sources: dict[str, str]) -> object:
-        brackets = f"[{', '.join(sources.values())}]" if sources else ""
-        alias = _execute(name, f"type {name}{brackets} = _parts[{identity!r}, 'value'].get()", module)
-        alias = _intern(identity, alias)
-        for its_identity, parameter in zip(sources, alias.__type_params__, strict=True):
-            track(its_identity, parameter)
-        return alias
+
+@stable_name("declared_alias")
+def _declared_alias(identity: str, name: str, module: str | None, sources: dict[str, str]) -> object:
+    brackets = f"[{', '.join(sources.values())}]" if sources else ""
+    alias = _execute(name, f"type {name}{brackets} = _parts[{identity!r}, 'value'].get()", module)
+    alias = _intern(identity, alias)
+    for its_identity, parameter in zip(sources, alias.__type_params__, strict=True):
+        track(its_identity, parameter)
+    return alias
 
 
 if sys.version_info >= (3, 15):
@@ -354,10 +347,8 @@ if sys.version_info >= (3, 15):
 
 
 LAZY_REDUCERS: dict[type, Reducer] = dict.fromkeys(_STARS, _reduce_parameter)
-if sys.version_info >= (3, 12):
-    LAZY_REDUCERS[typing.TypeAliasType] = _reduce_alias
-if sys.version_info >= (3, 14):
-    LAZY_REDUCERS[annotationlib.ForwardRef] = _reduce_reference
+LAZY_REDUCERS[typing.TypeAliasType] = _reduce_alias
+LAZY_REDUCERS[annotationlib.ForwardRef] = _reduce_reference
 if sys.version_info >= (3, 15):
     LAZY_REDUCERS[types.LazyImportType] = _reduce_lazy_import
     LAZY_REDUCERS[sentinel] = _reduce_sentinel  # noqa: F821

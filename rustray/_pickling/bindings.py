@@ -367,7 +367,7 @@ def _children(package: ModuleType) -> list[object]:
 
 def _named_classes(cls: type, module: ModuleType) -> list[object]:
     """Return the classes in the annotations of a class. Libraries such as pydantic create their instances."""
-    annotate = vars(cls).get("__annotate_func__")  # since Python 3.14
+    annotate = vars(cls).get("__annotate_func__")
     annotations = vars(cls).get("__annotations__", "")
     if type(annotate) is FunctionType:
         annotations = code_names(annotate.__code__), annotate.__code__.co_consts

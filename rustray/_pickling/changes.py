@@ -146,8 +146,7 @@ class _Hasher(DigestPickler):
         if (view := memory_maps.view_of(value)) is not None:
             return int, (*view, file_version(view.path))
         if is_bare_array(value, kind) and value.ndim and value.flags.c_contiguous and not _writes_file(value):
-            data: Any = value.view("u1")  # NumPy's annotations know buffers only from Python 3.12
-            return int, (value.dtype, value.shape, PickleBuffer(data))
+            return int, (value.dtype, value.shape, PickleBuffer(value.view("u1")))
         if self.immutable is not None and kind.__name__ == "ArrowStringArray":
             # pandas replaces the Arrow array of a column for each change.
             self.immutable.append(value.__arrow_array__())

@@ -397,9 +397,8 @@ def _unpack(identity: str, revision: int, packed: bytes) -> type:
             return cls
         if received.is_pinned or (received.revision >= revision and received.is_ordered):
             return cls
-    cls = bytecode.loads(packed)
-    assert cls is not None
-    return cls
+    loaded: type = bytecode.loads(packed)
+    return loaded
 
 
 @stable_name("find_class")
@@ -506,7 +505,7 @@ def _class_arguments(cls: type) -> tuple[object, ...]:
     kind, name, bases, namespace = class_arguments(cls)
     if typing.NamedTuple in bases:  # this base would create a tuple without fields
         bases = cls.__bases__
-    elif typing.is_typeddict(cls):  # Python 3.11 does not keep the bases of a subclass
+    elif typing.is_typeddict(cls):  # its `__bases__` has only `dict`
         bases = tuple(typing.cast(type, typing.TypedDict) if base is dict else base for base in bases)
     if "__slots__" in cls.__dict__:
         namespace["__slots__"] = cls.__dict__["__slots__"]
@@ -714,7 +713,7 @@ def _without_place(code: types.CodeType) -> types.CodeType:
     def plain(value: object) -> object:
         if isinstance(value, frozenset):  # the order of its items differs between processes
             return sorted(map(repr, value))
-        if isinstance(value, slice):  # a constant since Python 3.14; this format of marshal does not have it
+        if isinstance(value, slice):  # a constant, but this format of marshal does not have it
             return [repr(value)]
         return _without_place(value) if isinstance(value, types.CodeType) else value
 

@@ -143,10 +143,8 @@ def _magics(code: CodeType) -> Iterator[_Magic]:
         return
     arguments = inspect.getargs(code)
     assigned = {*arguments.args, *filter(None, [arguments.varargs, arguments.varkw]), *code.co_freevars}
-    steps = [
-        step for step in instructions_of(code) if step.opname not in ("PUSH_NULL", "PRECALL", "CALL", "NOP")
-    ]
-    # Since Python 3.12, the variable of a comprehension looks like a local variable of the function.
+    steps = [step for step in instructions_of(code) if step.opname not in ("PUSH_NULL", "CALL", "NOP")]
+    # The variable of a comprehension looks like a local variable of the function.
     temporary = {step.argval for step in steps if step.opname == "LOAD_FAST_AND_CLEAR"}
     for index, (step, following) in enumerate(pairwise(steps)):
         if step.opname.startswith(("STORE_FAST", "STORE_DEREF")):
@@ -225,7 +223,7 @@ def _parse(text: str) -> list[ast.AST]:
     try:
         with warnings.catch_warnings(action="ignore"):
             return list(ast.walk(ast.parse(text.strip(), mode="eval")))
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return []
 
 
@@ -291,7 +289,7 @@ def _chains(parts: Iterable[CodeType]) -> dict[str, list[tuple[str, ...]]]:
             if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
                 uses = chains.setdefault(step.argval, [])
                 uses.append(())
-            elif uses and step.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR"):
+            elif uses and step.opname in ("LOAD_ATTR", "STORE_ATTR"):
                 uses[-1] += (step.argval,)
             else:
                 uses = None

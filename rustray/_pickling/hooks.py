@@ -12,15 +12,12 @@ import threading
 from collections.abc import Callable
 from itertools import pairwise
 from pickle import PickleBuffer
-from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from rustray._base.model.atoms import PRIMITIVES
 
 if TYPE_CHECKING:
     import numpy as np
-
-
-T = TypeVar("T")
 
 
 class _Thread(threading.local):
@@ -157,7 +154,7 @@ def repeats_memory(array: np.ndarray) -> bool:
     return bool(span < array.nbytes)
 
 
-def register_serializer(
+def register_serializer[T](
     cls: type, *, serializer: Callable[[Any], T], deserializer: Callable[[T], object]
 ) -> None:
     """Set how this process pickles the instances of a class.

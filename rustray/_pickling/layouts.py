@@ -80,7 +80,7 @@ def _own_slots(cls: type) -> dict[str, MemberDescriptorType]:
 def _is_compiled(cls: Any) -> bool:
     """Return whether a class adds state that is neither an item nor an attribute."""
     base = cls.__base__
-    # Before Python 3.12, the pointers to `__dict__` and to the weak references may count for the size.
+    # The pointers to `__dict__` and to the weak references may count for the size.
     pointers = len(_own_slots(cls)) + (cls.__weakrefoffset__ > 0) - (base.__weakrefoffset__ > 0)
     pointers += (cls.__dictoffset__ not in (0, -1)) - (base.__dictoffset__ not in (0, -1))
     return bool(cls.__basicsize__ > base.__basicsize__ + pointers * tuple.__itemsize__)

@@ -169,7 +169,7 @@ def _reduce_exception(error: BaseException) -> Reduced:
 
 
 def _reduce_count(counter: itertools.count[Any]) -> Reduced:
-    """Since Python 3.14, only the text of a counter shows its state."""
+    """Only the text of a counter shows its state."""
     return itertools.count, ast.literal_eval(f"({repr(counter).removeprefix('count(')[:-1]},)")
 
 
@@ -181,7 +181,7 @@ _reducers: dict[type, Reducer] = {
     object: reduce_marker,
     MEMOISED: _reduce_cached,
     functools.cached_property: _reduce_descriptor,
-    functools.partialmethod: _reduce_descriptor,  # since Python 3.14, its `__new__` needs the function
+    functools.partialmethod: _reduce_descriptor,  # its `__new__` needs the function
     functools.singledispatchmethod: _reduce_descriptor,
     typing.NewType: _reduce_new_type,
     **LAZY_REDUCERS,

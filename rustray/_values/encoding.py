@@ -7,7 +7,7 @@ import importlib
 import math
 import re
 from collections import UserList
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pickle import PickleBuffer
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -16,7 +16,6 @@ import rustray._pickling as serialization
 from rustray._base.errors import RustRayError
 from rustray._base.errors.short_values import rounded, short
 from rustray._base.model.atoms import NUMBERS
-from rustray._base.system.buffers import pickle_buffer
 from rustray._client.inputs import outline
 from rustray._client.objects import ObjectRef, value_of
 from rustray._client.records import INLINE_LIMIT
@@ -82,9 +81,9 @@ class Item:
 
     def __reduce__(self) -> tuple[object, ...]:
         # A reader of the object store does not copy a `PickleBuffer`.
-        data = pickle_buffer(self.pickle) if len(self.pickle) >= INLINE_LIMIT else self.pickle
+        data = PickleBuffer(self.pickle) if len(self.pickle) >= INLINE_LIMIT else self.pickle
         buffers = [
-            buffer if type(buffer) is bytes and len(buffer) < EMBEDDED_BYTES else pickle_buffer(buffer)
+            buffer if type(buffer) is bytes and len(buffer) < EMBEDDED_BYTES else PickleBuffer(buffer)
             for buffer in self.buffers
         ]
         return Item, (data, buffers, self.refs)
@@ -155,7 +154,8 @@ class Rows:
         return self.count
 
     def __iter__(self) -> Iterator[object]:
-        return iter(decode(self.array))
+        values: Iterable[object] = decode(self.array)
+        return iter(values)
 
 
 def placeholder_label(index: int) -> str:

@@ -7,7 +7,7 @@ import contextlib
 import inspect
 import threading
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from rustray._base.wire.messages.tasks import Call, Outcome, Pickled, Stored, TaskAnswer, TaskFailure
 from rustray._client.actor_target import group_of
@@ -26,8 +26,6 @@ from rustray._worker.executor import (
 )
 from rustray._worker.time_limits import Clock
 from rustray.actor import ActorExit
-
-T = TypeVar("T")
 
 Key = tuple[int, int]
 """Lease and number of a call."""
@@ -272,7 +270,7 @@ def _on_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         loop.default_exception_handler(context)
 
 
-async def _await_thread(reading: asyncio.Future[T]) -> T:
+async def _await_thread[T](reading: asyncio.Future[T]) -> T:
     """Return the result of a thread. If this coroutine is cancelled, wait for the thread before raising the exception.
 
     The thread reads arguments, and these are released once the call is answered.

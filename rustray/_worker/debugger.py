@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import pdb
+import sys
 import threading
 import time
 import traceback
@@ -18,7 +19,7 @@ from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._client.records import Running
 from rustray._worker.channel import running
 from rustray._worker.output import TaskOutput
-from rustray._worker.time_limits import current_frames, raise_in_thread
+from rustray._worker.time_limits import raise_in_thread
 
 RETRY_S = 0.1
 
@@ -80,7 +81,7 @@ class Debugger(pdb.Pdb):
     def _interrupt_commands(self) -> None:
         """Interrupt the commands that still run. The user has stopped waiting for them, and they may never end."""
         for thread in list(self._threads):
-            while thread in self._threads and (top := current_frames().get(thread)) is not None:
+            while thread in self._threads and (top := sys._current_frames().get(thread)) is not None:
                 files = (frame.f_code.co_filename for frame, _line in traceback.walk_stack(top))
                 # An exception could damage the state of RustRay's own code.
                 if not is_rustray_file(

@@ -347,7 +347,8 @@ class TaskExecutor:
         objects = self.session.objects
         sharing = self.session.sharing
         with sharing.lending(lent, call.renamed):
-            positional, kwargs = (args.values, {}) if isinstance(args, Plain) else self._read(args)
+            both: Any = (args.values, {}) if isinstance(args, Plain) else self._read(args)
+            positional, kwargs = both
             if len(call.deps) > 1 and (
                 stored := [dep.value.id for dep in call.deps if isinstance(dep.value, Stored)]
             ):
@@ -554,7 +555,7 @@ def call_without_exit(function: Callable[..., object], *arguments: object) -> ob
     pid = os.getpid()
     try:
         return function(*arguments)
-    except (WorkerStopped, ActorExit):
+    except WorkerStopped, ActorExit:
         raise
     except SystemExit as error:
         if os.getpid() != pid:

@@ -7,6 +7,7 @@ objects that it waits for are read from the local variables of RustRay's frames.
 from __future__ import annotations
 
 import linecache
+import sys
 import threading
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -23,7 +24,6 @@ from rustray._client.session import current
 from rustray._client.streams import ObjectRefGenerator
 from rustray._worker.executor import arguments_text
 from rustray._worker.stacks import stack_of
-from rustray._worker.time_limits import current_frames
 
 MAX_STACKS = 100
 """Maximum number of tasks, and of other threads."""
@@ -34,7 +34,8 @@ def read_stacks(coroutines: Iterable[object]) -> Stacks:
     """`coroutines` are the calls of an actor with async methods."""
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     stacks = [
-        (names.get(ident, f"thread {ident}"), stack_of(inner)) for ident, inner in current_frames().items()
+        (names.get(ident, f"thread {ident}"), stack_of(inner))
+        for ident, inner in sys._current_frames().items()
     ]
     stacks += [("", list(_frames_of(coroutine))) for coroutine in islice(coroutines, MAX_STACKS)]
     tasks: dict[str, TaskView] = {}

@@ -19,7 +19,7 @@ import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, NamedTuple, ParamSpec, TypeVar
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from rustray._base.errors import OptionError
@@ -39,9 +39,6 @@ from rustray._pickling.changes import Watch
 from rustray._pickling.local_modules import importer
 from rustray._worker.channel import running
 from rustray.stable import stable_name
-
-T = TypeVar("T")
-P = ParamSpec("P")
 
 
 class _Content(NamedTuple):
@@ -83,7 +80,7 @@ _wanted: list[bytes] = []
 """The labels of all recipes that existed in the sender of the last used recipe."""
 
 
-def per_worker(factory: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> PerWorker[T]:
+def per_worker[**P, T](factory: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> PerWorker[T]:
     """Return a function that gives `factory(*args, **kwargs)`. Each process loads this value once, at its first call.
 
     A worker keeps the value for later maps, cells and tasks. It loads again if the factory, its variables, the
@@ -109,7 +106,7 @@ def per_worker(factory: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) ->
     return recipe
 
 
-class PerWorker(Generic[T]):
+class PerWorker[T]:
     """The result of `rustray.per_worker`. Call it to get the value."""
 
     _content: _Content | None = None

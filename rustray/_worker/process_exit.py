@@ -92,7 +92,7 @@ def _join_threads(deadline: float) -> bool:
 def flush_files() -> None:
     """Write the buffers of all open files. Call this before the user's variables are dropped.
 
-    If a file is in a reference cycle, the garbage collector of Python 3.11 may close its descriptor before it writes
+    If a file is in a reference cycle, the garbage collector may close its descriptor before it writes
     its buffer. The text is then lost without an error. Source: https://bugs.python.org/issue17852
     """
     for file in gc.get_objects():
@@ -100,5 +100,5 @@ def flush_files() -> None:
         if issubclass(type(file), (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)):
             try:
                 file.flush()
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass  # the file is closed or read-only, or its disk is full

@@ -8,7 +8,6 @@ TaskTimeoutError, even if it catches the interrupt. If it does not end, another 
 from __future__ import annotations
 
 import contextlib
-import gc
 import math
 import os
 import sys
@@ -231,22 +230,12 @@ def raise_in_thread(ident: int) -> None:
 
 
 def frame_of(thread: int) -> FrameType:
-    return current_frames()[thread]
+    return sys._current_frames()[thread]
 
 
 def line_at(inner: FrameType) -> str:
     """Return the user's innermost line in a stack."""
     return line_of(_user_frames(reversed(list(traceback.walk_stack(inner)))))
-
-
-def current_frames() -> dict[int, FrameType]:
-    collects = gc.isenabled()
-    gc.disable()  # before Python 3.11.9, a collection inside the next call can deadlock
-    try:
-        return sys._current_frames()
-    finally:
-        if collects:
-            gc.enable()
 
 
 def _user_frames(stack: Iterable[tuple[FrameType, int]]) -> list[Frame]:

@@ -138,7 +138,8 @@ class _Run:
         options |= annotations.get("ray_remote_args") or {}
         kind = options["name"], repr(options)
         if kind not in self._functions:
-            self._functions[kind] = core.remote(**options | {"num_returns": 2})(_run)
+            options["num_returns"] = 2
+            self._functions[kind] = core.remote(**options)(_run)
         return self._functions[kind]
 
     def _result_of(self, key: Key) -> _Result:

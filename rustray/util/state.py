@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from rustray._base.errors import OptionError
 from rustray._base.metrics.task_events import CANCELLED, FAILED, OK, RUNNING
@@ -44,7 +44,6 @@ __all__ = [
     "summarize_tasks",
 ]
 
-T = TypeVar("T")
 
 LIMIT = 100
 TIMEOUT_S = 30.0
@@ -280,7 +279,7 @@ def _one(listed: Callable[..., Table], field: str, id: str, timeout: float) -> R
     return rows[0] if rows else None
 
 
-def _ask(timeout: float, query: queries.Query[T]) -> T:
+def _ask[T](timeout: float, query: queries.Query[T]) -> T:
     return current().requests.query_within(timeout, query)
 
 
@@ -318,7 +317,7 @@ def _table(
 def _filtered(rows: list[dict[str, object]], condition: tuple[str, str, object]) -> list[dict[str, object]]:
     try:
         field, relation, value = condition
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise OptionError(
             f"The filter {condition!r} is not valid. Use (field, '=' or '!=', value)."
         ) from None
@@ -341,7 +340,7 @@ def _count(number: int) -> str:
     return f"{number:,}"
 
 
-def _if_any(show: Callable[[T], str]) -> Callable[[T], str]:
+def _if_any[T](show: Callable[[T], str]) -> Callable[[T], str]:
     """Show "" instead of 0."""
     return lambda number: show(number) if number else ""
 

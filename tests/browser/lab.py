@@ -148,7 +148,7 @@ def _facts(process: subprocess.Popen[bytes], runtime: Path, log: Path) -> dict[s
         try:
             facts: dict[str, str] = json.loads(path.read_text())
             socket.create_connection(("127.0.0.1", int(facts["port"]))).close()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             time.sleep(0.05)  # Jupyter writes the file first, and then opens its port
             continue
         return facts

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from playwright.sync_api import Frame, Locator, Page
 
 from ..support import eventually
-
-T = TypeVar("T")
 
 SOURCES = """() => Bokeh.documents.flatMap(document =>
   [...document.all_models].filter(model => model.type === "ColumnDataSource").map(source => {
@@ -26,7 +24,7 @@ def open_sidebar(page: Page) -> Locator:
     return sidebar
 
 
-def seen(page: Page, look: Callable[[], T]) -> T:
+def seen[T](page: Page, look: Callable[[], T]) -> T:
     """Like `eventually`, but handlers of `page.on` run while this waits."""
 
     def poll() -> T:

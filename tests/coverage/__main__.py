@@ -18,7 +18,6 @@ from typing import NamedTuple
 from coverage import Coverage
 
 from tests.coverage.branches import Arc, BranchTable
-from tests.coverage.recorder import HAS_BRANCHES
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("rustray", "jupyter_ext/rustray_jupyter")
@@ -33,9 +32,6 @@ class Measurement(NamedTuple):
 
     def add_to(self, coverage: Coverage) -> None:
         data = coverage.get_data()
-        if not HAS_BRANCHES:
-            data.add_lines(self.lines)
-            return
         for path, lines in self.lines.items():
             # coverage.py stores either lines or arcs. An arc from a line to itself marks this line as executed.
             data.add_arcs({path: self.branches[path] | {(line, line) for line in lines}})
@@ -67,8 +63,7 @@ def measure(command: list[str], paths: list[str]) -> Measurement:
     lines, branches = {}, {}
     for path, part in ranges.items():
         lines[path] = [line for line, executed in enumerate(marks[part]) if executed]
-        if HAS_BRANCHES:
-            branches[path] = table.arcs(path, jumps)
+        branches[path] = table.arcs(path, jumps)
     return Measurement(status, lines, branches)
 
 
@@ -95,8 +90,6 @@ def main() -> int:
     coverage.erase()
     measurement.add_to(coverage)
     coverage.report()
-    if not HAS_BRANCHES:
-        print("This report counts only lines. To measure branches, use Python 3.14 or newer.")
     return measurement.status
 
 

@@ -14,9 +14,6 @@ import sys
 TOOL = 4
 """An id for sys.monitoring that debuggers, profilers and coverage.py do not use."""
 
-HAS_BRANCHES = sys.version_info >= (3, 14)
-"""Older versions cannot switch off the two directions of a branch separately, so each loop would stay slow."""
-
 
 def start(folder):
     """In `folder`, the file "lines" has a byte for each line. `BranchTable` describes the file "jumps".
@@ -30,12 +27,9 @@ def start(folder):
             lines = mmap.mmap(file.fileno(), 0)
         with open(os.path.join(folder, "jumps"), "r+b") as file:
             jumps = memoryview(mmap.mmap(file.fileno(), 0)).cast("I")
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return  # the measurement has ended, or a test runs this process as another user
-    if hasattr(sys, "monitoring"):
-        monitor(offsets, lines, starts, jumps)
-    else:
-        trace(offsets, lines)
+    monitor(offsets, lines, starts, jumps)
 
 
 def code_key(code):
@@ -51,7 +45,7 @@ def monitor(offsets, lines, starts, jumps):
     def on_start(code, _instruction):
         if code.co_filename in offsets:
             wanted = events.LINE
-            if HAS_BRANCHES and code_key(code) in starts:
+            if code_key(code) in starts:
                 wanted |= events.BRANCH_LEFT | events.BRANCH_RIGHT
             monitoring.set_local_events(TOOL, code, wanted)
         return monitoring.DISABLE
@@ -71,23 +65,6 @@ def monitor(offsets, lines, starts, jumps):
     monitoring.use_tool_id(TOOL, "tests.coverage")
     monitoring.register_callback(TOOL, events.PY_START, on_start)
     monitoring.register_callback(TOOL, events.LINE, on_line)
-    if HAS_BRANCHES:
-        monitoring.register_callback(TOOL, events.BRANCH_LEFT, on_left)
-        monitoring.register_callback(TOOL, events.BRANCH_RIGHT, on_right)
+    monitoring.register_callback(TOOL, events.BRANCH_LEFT, on_left)
+    monitoring.register_callback(TOOL, events.BRANCH_RIGHT, on_right)
     monitoring.set_events(TOOL, events.PY_START)
-
-
-def trace(offsets, lines):
-    """The slower way for Python 3.11, which has no sys.monitoring."""
-    import threading
-
-    def on_call(frame, _event, _argument):
-        return on_line if frame.f_code.co_filename in offsets else None
-
-    def on_line(frame, event, _argument):
-        if event == "line":
-            lines[offsets[frame.f_code.co_filename] + frame.f_lineno] = 1
-        return on_line
-
-    threading.settrace(on_call)
-    sys.settrace(on_call)

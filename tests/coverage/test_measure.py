@@ -13,7 +13,6 @@ from coverage import Coverage
 
 from rustray._base.text import short_duration, time_left
 from tests.coverage.__main__ import measure, source_files
-from tests.coverage.recorder import HAS_BRANCHES
 
 pytestmark = [
     pytest.mark.slow,
@@ -52,9 +51,8 @@ def test_killed_workers_and_their_node_are_measured() -> None:
     assert status == 0
     assert has_run(time_left) and has_run(short_duration) and has_run(Scheduler.step)
     assert not has_run(Cluster.logs)
-    if HAS_BRANCHES:
-        source, first = inspect.getsourcelines(time_left)
-        assert any(first < line < first + len(source) for line, _ in branches[inspect.getfile(time_left)])
+    source, first = inspect.getsourcelines(time_left)
+    assert any(first < line < first + len(source) for line, _ in branches[inspect.getfile(time_left)])
 
 
 BRANCHES = """
@@ -86,7 +84,6 @@ list(classify([1, 2, 4]))
 """
 
 
-@pytest.mark.skipif(not HAS_BRANCHES, reason="branches need Python 3.14")
 def test_branches_are_the_same_as_with_coverage_py(tmp_path: Path) -> None:
     program = str(tmp_path / "program.py")
     Path(program).write_text(BRANCHES)

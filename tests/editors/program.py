@@ -35,7 +35,7 @@ def count(n: int) -> Iterator[int]:
 
 
 @rustray.remote(max_retries=0)
-def words() -> Generator[str, None, None]:
+def words() -> Generator[str]:
     yield "a"
 
 

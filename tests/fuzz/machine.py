@@ -115,6 +115,6 @@ def _run_queue_waits(pids: Iterable[int]) -> dict[tuple[int, str], int]:
             for thread in os.listdir(f"/proc/{pid}/task"):
                 with open(f"/proc/{pid}/task/{thread}/schedstat") as file:
                     waits[pid, thread] = int(file.read().split()[1])
-        except (OSError, IndexError):
+        except OSError, IndexError:
             continue  # the process has ended, or this kernel does not have the counters
     return waits

@@ -247,7 +247,7 @@ def _size_of(pid: int) -> tuple[int, int]:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE"), len(
                 os.listdir(f"/proc/{pid}/fd")
             )
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0, 0
 
 

@@ -169,6 +169,6 @@ if __name__ == "__main__":
                 rustray.init(num_cpus=2)
             steps[line.strip()]()
             problem = ""
-        except (Exception, pytest.fail.Exception):
+        except Exception, pytest.fail.Exception:
             problem = traceback.format_exc()
         print(json.dumps(problem), file=results, flush=True)

@@ -291,5 +291,5 @@ def error_text(packed: bytes) -> str:
     """Return the text of a packed error."""
     try:
         return error_packing.error_text(packed)
-    except (RustRayError, ValueError, TypeError):
+    except RustRayError, ValueError, TypeError:
         return repr(packed)[:80]

@@ -12,13 +12,10 @@ import textwrap
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import psutil
 
 from rustray._client.session import current
-
-T = TypeVar("T")
 
 WAIT_S = 60.0
 """Timeout for conditions that usually become true at once. The machine may be busy."""
@@ -30,7 +27,7 @@ BINDFS = "bindfs --multithreaded -o attr_timeout=0,entry_timeout=0,negative_time
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def eventually(condition: Callable[[], T], timeout: float = WAIT_S, pause: float = 0.02) -> T:
+def eventually[T](condition: Callable[[], T], timeout: float = WAIT_S, pause: float = 0.02) -> T:
     """Call `condition` until its result is true, and return this result. Fail after `timeout` seconds."""
     deadline = time.perf_counter() + timeout  # this limit is real time, also with the jumping clock
     while not (result := condition()):
@@ -89,7 +86,6 @@ class Gate:
 
 def threads_in_get() -> int:
     """Return how many threads of this process wait in rustray.get."""
-    # sys._current_frames() can deadlock before CPython 3.11.9 while a thread starts or ends.
     return current().reactor._waiting_threads
 
 

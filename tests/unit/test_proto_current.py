@@ -1,9 +1,9 @@
 """The generated classes of messages match rustray.proto.
 
 Generated code needs a protobuf that is at least as new as its generator. So the oldest supported generator creates it.
-That generator needs Python 3.11 or 3.12. In the root of the repository, in a new virtual environment, run:
+In the root of the repository, in a new virtual environment, run:
 
-    pip install grpcio-tools==1.62.0 "setuptools<80"
+    pip install grpcio-tools==1.75.1
     python -m grpc_tools.protoc -I. --python_out=. --pyi_out=. rustray/_base/wire/rustray.proto
 """
 

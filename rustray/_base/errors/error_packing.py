@@ -212,7 +212,7 @@ def is_packed_error(data: bytes) -> bool:
         packed = marshal.loads(data)
         has_kinds = all(type(packed[name]) is kind for name, kind in _KINDS.items())
         return has_kinds and isinstance(packed["task"], dict | None)
-    except (EOFError, KeyError, TypeError, ValueError):
+    except EOFError, KeyError, TypeError, ValueError:
         return False
 
 

@@ -6,11 +6,9 @@ These methods may need other arguments than `args`. `__setattr__` is not called 
 from __future__ import annotations
 
 import types
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from rustray.stable import stable_name
-
-E = TypeVar("E", bound=BaseException)
 
 _Member = types.MemberDescriptorType | types.GetSetDescriptorType
 _HEAP_TYPE = 1 << 9  # Py_TPFLAGS_HEAPTYPE: the class was created by a class statement
@@ -38,7 +36,7 @@ def read_state(error: BaseException) -> ExceptionState:
 
 
 @stable_name("exception")
-def create_exception(kind: type[E], state: ExceptionState) -> E:
+def create_exception[E: BaseException](kind: type[E], state: ExceptionState) -> E:
     """Return an instance of `kind` with this data. Raises TypeError if its built-in base class rejects the args."""
     # The nearest class written in C decides the layout in memory, and only its __new__ can create an instance.
     base_class: Any = next(base for base in kind.__mro__ if not base.__flags__ & _HEAP_TYPE)
@@ -48,7 +46,7 @@ def create_exception(kind: type[E], state: ExceptionState) -> E:
     for name, value in state.members.items():
         try:
             members[name].__set__(error, value)
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             continue  # read-only, such as ExceptionGroup.exceptions: __new__ has set it from the args
     error.__dict__.update(state.attributes)
     return error

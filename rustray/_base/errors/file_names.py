@@ -11,7 +11,7 @@ cell_names: dict[str, str] = {}
 
 def short_file(file: str) -> str:
     """Return the name of a file without its folder, or the name of a cell, such as "Cell In[3]"."""
-    # The shell of a worker has no compiler, and the compiler of IPython 7 has no names for cells.
+    # The shell of a worker has no compiler.
     name_of = getattr(getattr(ipython_shell(), "compile", None), "format_code_name", None)
     if cell := name_of and name_of(file):
         return " ".join(cell)

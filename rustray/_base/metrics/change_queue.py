@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 SENT_CHARS = 50_000
 """A message gets no further entries of a table after this many characters."""
 
 
-class ChangeQueue(Generic[T]):
+class ChangeQueue[T]:
     """The keys of `table` whose entries have changed since they were sent."""
 
     def __init__(self, table: Mapping[str, T]) -> None:

@@ -68,7 +68,7 @@ def times() -> tuple[int, int] | None:
         with open(environ.get(TIMES_VARIABLE, "")) as file:
             start, end = file.read().split("\n")[-2].split()  # the job may be writing a further line
         return int(start), int(end)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
 
 

@@ -32,7 +32,6 @@ _ONLY_IN_3_11 = frozenset({10, 70, 82, 84, 86, 88, 111, 112, 148, 160, 166})
 _ONLY_IN_3_12 = frozenset({4, 5, 26, 27, 55, 121, 127, 141, 143, 150})
 _CACHES_IN_3_11 = {25: 4, 93: 0, 106: 4, 107: 2, 116: 5, 123: 0, 171: 4}
 """The instructions that another number of empty cache entries follows in Python 3.12."""
-_OTHER_MEANING = frozenset({87, 173, 174, 175, 176})
 
 
 def python_of(instructions: bytes) -> str:
@@ -51,10 +50,7 @@ def python_of(instructions: bytes) -> str:
             rest = operations[position + 1 :]
             caches = len(rest) - len(rest.lstrip(b"\0"))
             return "3.11" if caches == _CACHES_IN_3_11[operation] else "3.12"
-    # Code such as `lambda x: 2 * x` is the same in both versions.
-    if PYTHON in ("3.11", "3.12") and _OTHER_MEANING.isdisjoint(operations):
-        return PYTHON
-    return "3.11 or 3.12"
+    return "3.11 or 3.12"  # code such as `lambda x: 2 * x` is the same in both
 
 
 @stable_name("code")

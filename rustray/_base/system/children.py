@@ -45,7 +45,7 @@ def signal_group(pid: int, number: int = signal.SIGKILL) -> None:
             _kill_all_but_trackers(pid)
         else:
             os.killpg(pid, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         # The worker has not created its group yet, or has ended.
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
@@ -89,8 +89,8 @@ def exit_code(pid: int) -> int | None:
     After a code was returned, call only `reap`. Until then, Linux gives the pid to no other process.
     """
     if sys.platform == "darwin":
-        # `os.waitid` is missing before Python 3.13, and it also reports suspended processes. So the pid is free at
-        # once. macOS assigns pids in order, and uses this one again after about 100,000 other processes.
+        # `os.waitid` also reports suspended processes there. So the pid is free at once.
+        # macOS assigns pids in order, and uses this one again after about 100,000 other processes.
         ended, status = os.waitpid(pid, os.WNOHANG)
         return os.waitstatus_to_exitcode(status) if ended else None
     end = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)

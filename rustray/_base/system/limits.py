@@ -123,7 +123,7 @@ def _quota(folder: Path) -> float | None:
     """Return how many CPUs a cgroup may use, or None if it has no quota."""
     try:
         limit, period = _read(folder, "cpu.max").split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         limit = str(_read_number(folder, "cpu.cfs_quota_us") or -1)
         period = str(_read_number(folder, "cpu.cfs_period_us") or 0)
     quota = _number(limit)
@@ -135,7 +135,7 @@ def _cached(folder: Path) -> int:
     """Return how much memory of a cgroup holds files and directory entries that the kernel can drop."""
     try:
         fields = dict(line.split() for line in _read(folder, "memory.stat").splitlines())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     return sum(
         int(fields.get(f"total_{name}", fields.get(name, 0)))
@@ -176,7 +176,7 @@ def raise_file_limit() -> None:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             return
-        except (ValueError, OSError):  # macOS has a limit below the hard limit: kern.maxfilesperproc
+        except ValueError, OSError:  # macOS has a limit below the hard limit: kern.maxfilesperproc
             wanted = wanted * 3 // 4
 
 

@@ -237,7 +237,7 @@ def _has_opened_locked_file(pid: int) -> bool:
         with contextlib.suppress(OSError), open(path, "rb", buffering=0) as file:  # it may have been removed
             try:
                 os.lockf(file.fileno(), os.F_TEST, 0)
-            except (BlockingIOError, PermissionError):
+            except BlockingIOError, PermissionError:
                 return True
     return False
 

@@ -89,7 +89,7 @@ def _terminal_width() -> int:
     """Return the width of the terminal in characters, or 0 if the output is not a terminal."""
     try:
         return os.get_terminal_size(sys.stdout.fileno()).columns if sys.stdout.isatty() else 0
-    except (AttributeError, OSError, ValueError):
+    except AttributeError, OSError, ValueError:
         return 0  # the output is closed, or not a file
 
 

@@ -16,7 +16,7 @@ import functools
 import marshal
 from collections.abc import Sequence
 from types import GenericAlias
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from rustray._base.model import option_checks
 from rustray._base.model.structs import HAS_MSGSPEC, UTF_8, Struct
@@ -25,7 +25,6 @@ from rustray._base.wire.messages import Invalid, Message, messages_of, union_of
 if TYPE_CHECKING or HAS_MSGSPEC:  # Ray and Dask workers import this module, but do not use it
     import msgspec
 
-T = TypeVar("T")
 
 _BINARY = (bytes, bytearray, memoryview)
 _MARSHAL_VERSION = 4
@@ -36,11 +35,11 @@ _MARSHAL_LISTS = frozenset(b"[()\xdb\xa8\xa9")
 def encode(messages: Sequence[Message] | Struct) -> bytes:
     try:
         return _encoder.encode(messages)
-    except (UnicodeEncodeError, OverflowError):
+    except UnicodeEncodeError, OverflowError:
         return marshal.dumps(to_plain(messages), _MARSHAL_VERSION)  # type: ignore[arg-type]
 
 
-def decode_joined(data: bytes, count: int, kind: type[T]) -> list[T]:
+def decode_joined[T](data: bytes, count: int, kind: type[T]) -> list[T]:
     """Decode `count` structs that were encoded one after another. Return [] if the bytes are incomplete."""
     try:
         return msgspec.msgpack.decode(b"\xdd" + count.to_bytes(4) + data, type=list[kind])  # type: ignore[valid-type]
@@ -76,7 +75,7 @@ if HAS_MSGSPEC:
     """Encodes a struct without texts, for `decode_joined`."""
 
 
-def from_plain(plain: object, kind: type[T]) -> T:
+def from_plain[T](plain: object, kind: type[T]) -> T:
     """Undo `to_plain`. Raises ValueError if the value does not have this type."""
     try:
         return msgspec.convert(plain, kind, builtin_types=_BINARY)

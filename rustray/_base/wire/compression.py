@@ -10,17 +10,14 @@ bytes, it is compressed too.
 
 import contextlib
 import math
-import sys
 
 from rustray._base.wire.frames import InvalidFrame
 
 IS_AVAILABLE = False
 """A Python can be built without Zstandard. Then its channels are not compressed."""
 with contextlib.suppress(ImportError):
-    if sys.version_info >= (3, 14):
-        from compression import zstd
-    else:
-        from backports import zstd
+    from compression import zstd
+
     IS_AVAILABLE = True
 
 MAGIC = b"\x28\xb5\x2f\xfd"

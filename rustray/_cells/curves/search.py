@@ -67,7 +67,7 @@ def _roots(space: dict[str, Any], frames: Sequence[FrameType]) -> Iterator[tuple
 def _attributes(value: object, used: list[str]) -> Iterator[tuple[str, Any]]:
     """Try the names that the running code and the constructors use, except those of properties.
 
-    One look at `__dict__` would make each later `self.x` of the user slower, by a factor of 2.5 in Python 3.11.
+    One look at `__dict__` would make each later `self.x` of the user slower.
     """
     defined = {name: member for kind in type(value).__mro__[::-1] for name, member in vars(kind).items()}
     constructors = (vars(kind).get("__init__") for kind in type(value).__mro__)

@@ -90,7 +90,7 @@ def _lines_for(setting: Setting, space: Mapping[str, object], session: Session) 
     if identifiers_in(place) <= setting.origins.keys():
         try:
             own = {name: pkgutil.resolve_name(origin) for name, origin in setting.origins.items()}
-        except (ImportError, AttributeError, ValueError):
+        except ImportError, AttributeError, ValueError:
             raise refusal("its object has no name that they can import") from None
         try:
             value = eval(ast.unparse(place), own)

@@ -321,7 +321,7 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
                 _note(f"{ranks.name(rank)} starts again in a new process. These variables are gone: {lost}.")
             # No handle needs to keep this actor alive. It ends with the group.
             strategy = PlacementGroupSchedulingStrategy(group, rank)
-            placed = _resources(options) | {
+            placed: dict[str, Any] = _resources(options) | {
                 "name": key,
                 "lifetime": "detached",
                 "scheduling_strategy": strategy,

@@ -125,7 +125,7 @@ class PeerConnection:
         try:
             while outgoing:
                 del outgoing[: self._socket.send(outgoing)]
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass  # the poller reports when the socket is writable
         except OSError as error:
             self.close(str(error))
@@ -138,7 +138,7 @@ class PeerConnection:
     def _read(self) -> None:
         try:
             data = self._socket.recv(_READ_BYTES)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             self.close(str(error))

@@ -18,7 +18,7 @@ import sys
 import threading
 from collections.abc import Callable
 from logging.handlers import RotatingFileHandler
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from rustray._base import logs
 from rustray._base.entity import entity
@@ -31,7 +31,6 @@ from rustray._cluster.deploy.processes import Settings
 if TYPE_CHECKING:
     import asyncio
 
-S = TypeVar("S", bound=Settings)
 
 TICK_S = 0.1
 IDLE_TICK_S = 1.0
@@ -45,7 +44,7 @@ LIFELINE = 0
 """Standard input. With the setting `lifeline`, the process stops when the other end is closed."""
 
 
-def read_settings(kind: Callable[..., S]) -> S:
+def read_settings[S: Settings](kind: Callable[..., S]) -> S:
     line = b""
     while not line.endswith(b"\n"):  # byte by byte, because a buffer would also take the input after the line
         piece = os.read(LIFELINE, 1)
@@ -137,7 +136,7 @@ class Ticks:
         self._timer = self._wake = None
 
 
-class Daemon(Generic[S]):
+class Daemon[S: Settings]:
     """A process of a cluster. Subclasses implement `begin` and `end`. `role` is the name of the log."""
 
     def __init__(self, settings: S, role: str) -> None:

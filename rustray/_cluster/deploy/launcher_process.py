@@ -26,7 +26,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -49,7 +49,6 @@ from rustray._cluster.deploy.registry import Process
 from rustray._cluster.deploy.slurm import Slurm, cancel_left_jobs
 from rustray._integrations.vscode import start_lasting_process
 
-T = TypeVar("T")
 _Joined = Callable[[Launcher], Mapping[str, NodeRow]]
 
 log = logging.getLogger(__name__)
@@ -311,10 +310,10 @@ def _read_states(folder: str) -> dict[str, Launch]:
     return _read(folder, "state.json", dict[str, Launch])
 
 
-def _read(folder: str, file: str, kind: type[dict[str, T]]) -> dict[str, T]:
+def _read[T](folder: str, file: str, kind: type[dict[str, T]]) -> dict[str, T]:
     try:
         return msgspec.json.decode(Path(folder, file).read_text(), type=kind)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return {}
 
 

@@ -128,7 +128,7 @@ def find(folder: str) -> Process | None:
     """Return the process of a session folder, or None if its file is missing or damaged."""
     try:
         return read(folder)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

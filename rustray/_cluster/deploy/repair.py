@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from rustray._base.errors import ClusterStartError, VersionMismatchError
 from rustray._base.model.launches import LABEL
@@ -14,8 +14,6 @@ from rustray._base.wire.security import split_address
 from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.processes import SETTINGS_FILE, HeadSettings, NodeSettings, StartedProcess
 from rustray._cluster.deploy.registry import Process
-
-S = TypeVar("S", HeadSettings, NodeSettings)
 
 
 def dead_processes(group: Iterable[Process]) -> list[Process]:
@@ -43,7 +41,7 @@ def versions_of(process: Process) -> tuple[str, str]:
     return saved["build"], saved["python"]
 
 
-def settings_of(process: Process, kind: type[S]) -> S:
+def settings_of[S: (HeadSettings, NodeSettings)](process: Process, kind: type[S]) -> S:
     """Return the settings for the successor of a process. Raises ClusterStartError."""
     saved = _read_start(process)
     # A head of another build would refuse all nodes as soon as it leads.

@@ -134,7 +134,7 @@ def cancel_left_jobs(jobs_file: str) -> list[str] | None:
     """
     try:
         known = msgspec.json.decode(Path(jobs_file).read_bytes(), type=SlurmJobs)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
     if not Machine(*known.machine or ("", "")).is_or_was(this_machine()):
         return None  # login nodes can share the runtime folder

@@ -21,7 +21,7 @@ import pickle
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
@@ -55,7 +55,7 @@ log = logging.getLogger(__name__)
 _boundary = ErrorBoundary("gRPC service", log)
 
 T = TypeVar("T")
-Context: TypeAlias = grpc.aio.ServicerContext
+type Context = grpc.aio.ServicerContext
 Handler = Callable[[Any, Any, Context], Awaitable[Any]]
 
 THREADS = 16
@@ -133,7 +133,7 @@ class GrpcServer:
         """Stop the service. A failure is only logged, so that the node can still stop."""
         try:
             await self._close_sessions()
-        except (errors.RustRayError, OSError):
+        except errors.RustRayError, OSError:
             log.exception("the gRPC service did not stop")
 
     async def _close_sessions(self) -> None:
@@ -433,7 +433,7 @@ def cluster_status(query: queries.Querier) -> pb.ClusterStatusReply:
     )
 
 
-def _from_row(kind: Callable[..., T], row: Mapping[str, Any], **changed: Any) -> T:
+def _from_row[T](kind: Callable[..., T], row: Mapping[str, Any], **changed: Any) -> T:
     """Return a message with the values of a row. Both use the same names, except for the names in `changed`."""
     fields: Mapping[str, Any] = kind.DESCRIPTOR.fields_by_name  # type: ignore[attr-defined]
     return kind(**{name: value for name, value in {**row, **changed}.items() if name in fields})

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Concatenate, Generic, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Concatenate, NamedTuple
 
 from rustray._base.model.ids import NO_CLIENT, NO_NODE, ClientNumber, JobNumber, NodeNumber
 from rustray._base.wire.messages.specs import JobOptions
@@ -35,17 +35,12 @@ from rustray._cluster.head.state_records import (
     RemoveGroupResult,
     RemoveNodeResult,
     Result,
-    ResultT,
     StartJobResult,
 )
 
 if TYPE_CHECKING:
     from rustray._cluster.head.state import ClusterState
 
-P = ParamSpec("P")
-K = TypeVar("K")
-V = TypeVar("V")
-ResultT_co = TypeVar("ResultT_co", bound=Result, covariant=True)
 
 # Maximum numbers of ended jobs, removed nodes, dead actors and removed groups whose records are kept.
 ENDED_JOBS_KEPT = 1_000
@@ -54,13 +49,13 @@ DEAD_ACTORS_KEPT = 10_000
 REMOVED_GROUPS_KEPT = 1_000
 
 
-class Command(NamedTuple, Generic[ResultT_co]):
+class Command[R: Result](NamedTuple):
     """An entry of the log, as plain values. The type parameter is the type of its result."""
 
     op: str
     payload: dict[str, object]
 
-    def once(self, operation: str) -> Command[ResultT_co]:
+    def once(self, operation: str) -> Command[R]:
         """Return the command with an id. A second command with the same id only returns the result of the first."""
         return Command(self.op, {**self.payload, "operation": operation})
 
@@ -74,12 +69,12 @@ UPKEEP: dict[str, float] = {}
 value is the share of a journal segment that must remain free after the command."""
 
 
-def command(
+def command[**P, R: Result](
     *, reads: bool = False, upkeep: float = 0.0
-) -> Callable[[Callable[Concatenate[ClusterState, P], ResultT]], Callable[P, Command[ResultT]]]:
+) -> Callable[[Callable[Concatenate[ClusterState, P], R]], Callable[P, Command[R]]]:
     """Define a command. See the module docstring, `READS` and `UPKEEP`."""
 
-    def define(run: Callable[Concatenate[ClusterState, P], ResultT]) -> Callable[P, Command[ResultT]]:
+    def define(run: Callable[Concatenate[ClusterState, P], R]) -> Callable[P, Command[R]]:
         name = run.__name__
         _state, *fields = inspect.signature(run).parameters.values()
         names = [field.name for field in fields]
@@ -90,7 +85,7 @@ def command(
         if upkeep:
             UPKEEP[name] = upkeep
 
-        def make(*args: P.args, **kwargs: P.kwargs) -> Command[ResultT]:
+        def make(*args: P.args, **kwargs: P.kwargs) -> Command[R]:
             return Command(name, {**defaults, **dict(zip(names, args, strict=False)), **kwargs})
 
         return make
@@ -98,7 +93,7 @@ def command(
     return define
 
 
-def _mark_finished(table: dict[K, V], over: dict[K, None], key: K, maximum: int) -> None:
+def _mark_finished[K, V](table: dict[K, V], over: dict[K, None], key: K, maximum: int) -> None:
     """Mark a record as finished. Delete the oldest finished record if there are more than the maximum."""
     over[key] = None
     while len(over) > maximum:

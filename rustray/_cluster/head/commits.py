@@ -33,13 +33,13 @@ from rustray._base.wire.messages.node_head import StartJob, ToClient
 from rustray._base.wire.messages.specs import NodeSpec
 from rustray._cluster.head.commands import Command
 from rustray._cluster.head.state import ClusterState
-from rustray._cluster.head.state_records import Result, ResultT
+from rustray._cluster.head.state_records import Result
 from rustray._cluster.scheduler.events import Event
 from rustray._cluster.scheduler.status import SchedulerStatus
 
 log = logging.getLogger(__name__)
 
-Then = Callable[[ResultT], None]
+type Then[R: Result] = Callable[[R], None]
 """Receives the result of a command (`ClusterState.apply`)."""
 
 _UNKNOWN = frozenset(("unknown_outcome", "not_leader"))
@@ -231,10 +231,10 @@ class Commits:
 
     # -- commands --------------------------------------------------------------------------------------
 
-    def submit(
+    def submit[R: Result](
         self,
-        command: Command[ResultT],
-        then: Then[ResultT] = lambda _result: None,
+        command: Command[R],
+        then: Then[R] = lambda _result: None,
         retry_on: Collection[str] = _NO_SPACE,
     ) -> None:
         """Commit a command and call `then(result)`.
@@ -255,7 +255,7 @@ class Commits:
         # If the node sends the message again, its commands get the same ids, so each command is applied once.
         operation = f"{handling.operation}.{handling.submitted}" if handling.operation else ""
 
-        def committed(result: ResultT) -> None:
+        def committed(result: R) -> None:
             link = handling.link
             link.busy -= 1
             handling.pending -= 1
@@ -274,7 +274,7 @@ class Commits:
 
         self._commit(command, operation, committed, retry_on)
 
-    def hold(self, then: Then[ResultT]) -> Then[ResultT]:
+    def hold[R: Result](self, then: Then[R]) -> Then[R]:
         """Return a function that calls `then`. The current message is not acknowledged before this call.
 
         So the next leader receives the message again. Later messages of the node do not wait.
@@ -284,7 +284,7 @@ class Commits:
             return then
         handling.pending += 1
 
-        def release(result: ResultT) -> None:
+        def release(result: R) -> None:
             then(result)
             handling.pending -= 1
             if not handling.pending and handling.done is not None and self._handling is not handling:
@@ -292,17 +292,17 @@ class Commits:
 
         return release
 
-    def submit_own(
+    def submit_own[R: Result](
         self,
-        command: Command[ResultT],
-        then: Then[ResultT] = lambda _result: None,
+        command: Command[R],
+        then: Then[R] = lambda _result: None,
         retry_on: Collection[str] = _NO_SPACE,
     ) -> None:
         """Commit a command that belongs to no message, even while a message is being handled."""
         self._own_commands += 1
         operation = f"{self._name}.{self._own_commands}" if self._name else ""
 
-        def committed(result: ResultT) -> None:
+        def committed(result: R) -> None:
             try:
                 self._on_result(result)
                 then(result)
@@ -315,8 +315,8 @@ class Commits:
         finally:
             self._handling = previous
 
-    def _commit(
-        self, command: Command[ResultT], operation: str, then: Then[ResultT], retry_on: Collection[str]
+    def _commit[R: Result](
+        self, command: Command[R], operation: str, then: Then[R], retry_on: Collection[str]
     ) -> None:
         if operation:
             command = command.once(operation)
@@ -337,7 +337,7 @@ class Commits:
             if error in _UNKNOWN or error in retry_on or (may_be_applied and error in _NO_SPACE):
                 self._postponed.append(submit)
             else:
-                then(cast(ResultT, result))  # the log knows a command only by its name
+                then(cast(R, result))  # the log knows a command only by its name
 
         if self._postponed and retry_on:
             self._postponed.append(submit)  # keep the order

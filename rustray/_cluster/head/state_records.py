@@ -6,7 +6,7 @@ Times are in seconds since the epoch. Amounts of resources are in units (`model.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypedDict, TypeVar, Unpack
+from typing import TypedDict, Unpack
 
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, JobNumber, NodeNumber
 from rustray._base.model.rows import NodeIdentity
@@ -183,9 +183,6 @@ class Result(TypedDict, total=False):
     group: bytes
     name: str  # the named value that has a conflict
     version: int
-
-
-ResultT = TypeVar("ResultT", bound=Result)
 
 
 class LeaderResult(Result, total=False):

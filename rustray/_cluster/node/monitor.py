@@ -215,7 +215,7 @@ def machine_counters() -> dict[str, float]:
     """Return the bytes that disks and networks have moved since the start of the machine. Unknown counters are 0."""
     try:
         disk = psutil.disk_io_counters()
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         disk = None  # a container may not see any disk
     try:
         interfaces = psutil.net_io_counters(pernic=True)

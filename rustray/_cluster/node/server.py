@@ -474,7 +474,7 @@ class NodeHost:
     def _accept(self, listener: socket.socket) -> None:
         try:
             sock, _address = listener.accept()
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return  # the driver has disconnected again
         except OSError as error:
             # Usually, too many files are open. The connection still waits, so without a pause the loop would try again

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from rustray._base.model.launches import LABEL, Launch, SlotDemand, required_labels, scheduling_labels
 from rustray._base.model.resources import CPU, Match, Resources, match_text, meets
@@ -363,7 +363,7 @@ STRICT_PACK = "STRICT_PACK"
 STRICT_SPREAD = "STRICT_SPREAD"
 
 
-class Bundles(NamedTuple, Generic[N]):
+class Bundles[N](NamedTuple):
     """The bundles that need a node: their `requests` by index.
 
     `allowed` returns whether the labels of a node allow the bundle with this index. `taken` is the number of placed
@@ -375,7 +375,7 @@ class Bundles(NamedTuple, Generic[N]):
     taken: Mapping[N, int]
 
 
-def place_bundles(strategy: str, bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
+def place_bundles[N](strategy: str, bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
     """Return a node for each bundle, or None if there is no free capacity for all of them."""
     if strategy == STRICT_PACK:
         return _on_one_node(bundles, free_capacity)
@@ -388,7 +388,7 @@ def place_bundles(strategy: str, bundles: Bundles[N], free_capacity: Room[N]) ->
     return preferred if preferred is not None else _one_by_one(bundles, free_capacity, _left_over)
 
 
-def _by_size(requests: Mapping[int, Resources], free_capacity: Room[N]) -> list[int]:
+def _by_size[N](requests: Mapping[int, Resources], free_capacity: Room[N]) -> list[int]:
     """Return the indices of the bundles, the largest bundle first."""
     total: dict[str, int] = {}
     for available in free_capacity.values():
@@ -402,7 +402,7 @@ def _by_size(requests: Mapping[int, Resources], free_capacity: Room[N]) -> list[
     return sorted(requests, key=lambda index: (-size(index), index))
 
 
-def _on_one_node(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
+def _on_one_node[N](bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
     total = sum(bundles.requests.values(), Resources())
     for node, available in free_capacity.items():
         if (
@@ -414,7 +414,7 @@ def _on_one_node(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | 
     return None
 
 
-def _packed(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
+def _packed[N](bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
     """Fill the nodes one by one: first nodes with bundles of the group, then nodes that fit the most bundles."""
     order = _by_size(bundles.requests, free_capacity)
     fitting = {node: len(_fill(order, node, free_capacity[node], bundles)) for node in free_capacity}
@@ -427,7 +427,7 @@ def _packed(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
     return None
 
 
-def _fill(order: Sequence[int], node: N, available: Mapping[str, int], bundles: Bundles[N]) -> list[int]:
+def _fill[N](order: Sequence[int], node: N, available: Mapping[str, int], bundles: Bundles[N]) -> list[int]:
     """Return the bundles that fit on the node together."""
     left = dict(available)
     filled = []
@@ -439,7 +439,7 @@ def _fill(order: Sequence[int], node: N, available: Mapping[str, int], bundles: 
     return filled
 
 
-def _one_by_one(
+def _one_by_one[N](
     bundles: Bundles[N], free_capacity: Room[N], rank: Callable[[Resources, Mapping[str, int], int], float]
 ) -> dict[int, N] | None:
     """Place each bundle on the node that fits and has the lowest rank."""
@@ -466,7 +466,7 @@ def _left_over(request: Resources, available: Mapping[str, int], _count: int) ->
     return max(((available[name] - units) / units for name, units in request.items()), default=0.0)
 
 
-def _on_separate_nodes(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
+def _on_separate_nodes[N](bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
     free = [node for node in free_capacity if node not in bundles.taken]
     if len(free) < len(bundles.requests):
         return None
@@ -477,7 +477,7 @@ def _on_separate_nodes(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int,
     return {index: node for node, index in placed.items()}
 
 
-def _place(
+def _place[N](
     index: int, free: Sequence[N], placed: dict[N, int], bundles: Bundles[N], free_capacity: Room[N]
 ) -> bool:
     """Give the bundle a node. If necessary, move other bundles along the shortest path to a node without a bundle."""

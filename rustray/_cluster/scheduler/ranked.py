@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from math import inf
-from typing import Any, Generic, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 Rank = tuple[Any, ...]
 """Ranks in one queue have the same length and types."""
 
 
-class RankedQueue(Generic[T]):
+class RankedQueue[T]:
     """A priority queue whose items can change their rank. The lowest rank is first.
 
     It is a heap with lazy deletion: outdated entries are removed when they reach the top. `put` and `first` take
@@ -70,7 +69,7 @@ class RankedQueue(Generic[T]):
                     yield item
 
 
-class ChangeLog(Generic[T]):
+class ChangeLog[T]:
     """The items that changed, in order. Old entries are dropped."""
 
     def __init__(self, items: dict[T, None]) -> None:

@@ -166,7 +166,7 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
             _record(Use.STAT, _absolute(args[0] or "."), caller)
         else:
             _record_event(event, args, caller)
-    except (OSError, TypeError, ValueError):
+    except OSError, TypeError, ValueError:
         # It is the descriptor of an open file, or a wrong argument for which the call itself raises the right error.
         return
 

@@ -7,7 +7,6 @@ writes again, such as a lock, does not count. Otherwise two workers would make e
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from rustray._fingerprints.files.events import observations
 from rustray._fingerprints.files.holders import Holder
@@ -17,10 +16,8 @@ from rustray._fingerprints.files.stamps import FOLDER, IGNORED, Paths, Stamps, U
 from rustray._fingerprints.files.verdicts import SAME, Judge, Listing
 from rustray._fingerprints.values.texts import Strings
 
-T = TypeVar("T")
 
-
-class LoadedValue(Generic[T]):
+class LoadedValue[T]:
     """The `value` that `load` returns, with the files on which it depends.
 
     `strings` are the possible paths in the code and variables of `load`. `entries` contains the files that the loading

@@ -68,7 +68,7 @@ class Element(NamedTuple):
     strings: Strings
 
 
-def look_now(steps: Steps[T], paths: Paths) -> T:
+def look_now[T](steps: Steps[T], paths: Paths) -> T:
     """Run the file scans of `steps` on this machine, and return the result of the generator."""
     result = None
     try:

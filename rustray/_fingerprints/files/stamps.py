@@ -173,7 +173,7 @@ class Paths:
                 return Stamp(_content(whole, object()))
             if stat.S_ISREG(status.st_mode):
                 return self._stamp_file(whole, status)
-        except (OSError, ValueError):  # a task cannot read it either
+        except OSError, ValueError:  # a task cannot read it either
             return Stamp(MISSING)
         if stat.S_ISDIR(status.st_mode):
             return Stamp(FOLDER)

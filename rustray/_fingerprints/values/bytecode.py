@@ -16,8 +16,7 @@ from rustray._pickling.global_names import Import, find_imports
 
 # These instructions depend on the layout of the lines, or on the other statements that were compiled with the code.
 _DROPPED = frozenset({"EXTENDED_ARG", "NOP", "PUSH_NULL"})
-_RENAMED = {"LOAD_METHOD": "LOAD_ATTR"}
-_BEFORE_KEYS = frozenset({"BINARY_SUBSCR", "BUILD_CONST_KEY_MAP", "CALL_KW", "IMPORT_NAME", "STORE_SUBSCR"})
+_BEFORE_KEYS = frozenset({"CALL_KW", "IMPORT_NAME", "STORE_SUBSCR"})
 """The constant before such an instruction is a key or keyword. A plain word, as in `row["data"]`, is not a path."""
 
 
@@ -55,9 +54,7 @@ def read_code(code: CodeType) -> CodeFacts:
         value = step.argval
         if after.opname == "STORE_NAME" and after.argval == "__firstlineno__":
             continue
-        if step.opname == "KW_NAMES":  # Python 3.11 does not look the constant up
-            value = code.co_consts[step.arg]
-        elif step.opcode in dis.hasjrel:
+        if step.opcode in dis.hasjrel:
             value = position(value)
         elif isinstance(value, CodeType):
             inner = read_code(value)
@@ -74,7 +71,7 @@ def read_code(code: CodeType) -> CodeFacts:
             elif steps[index - 1].opname.startswith("FORMAT") or after.opname == "BINARY_OP":
                 strings = [string.lstrip("/") for string in strings]  # f"{folder}/run" does not mean "/run"
             facts.strings.extend(string for string in strings if string.strip("./~"))
-        lines.append((_RENAMED.get(step.opname, step.opname), stable_repr(value)))
+        lines.append((step.opname, stable_repr(value)))
     facts.digests.insert(0, sha256(ascii(lines).encode()).digest())
     return facts
 

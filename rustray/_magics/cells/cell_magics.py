@@ -11,9 +11,8 @@ import traceback
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from IPython.core import magic
 from IPython.core.inputtransformer2 import TransformerManager
-from IPython.core.magic import Magics, cell_magic, magics_class
+from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_silenced
 
 from rustray._api import core
 from rustray._api.actors import ActorHandle
@@ -375,8 +374,7 @@ def awaiting_loop_cell(lines: list[str]) -> list[str]:
 class CellMagics(Magics):
     shell: InteractiveShell
 
-    # A ";" at the end hides the value. IPython 7 lacks this decorator, so there it hides only the value of the code.
-    @getattr(magic, "output_can_be_silenced", lambda method: method)  # type: ignore[untyped-decorator]
+    @output_can_be_silenced  # by a ";" at the end
     @cell_magic
     @documented(REMOTE)
     def remote(self, line: str, cell: str) -> object:

@@ -285,7 +285,7 @@ def peek(evaluate: Evaluate, what: str) -> object:
         raise OptionError(f"%rustray peek needs an expression, as in: %rustray peek {name} losses[-5:]")
     try:
         value = name if name in running_shell().user_ns.get(CELLS, {}) else evaluate(name)
-    except (OptionError, SyntaxError):  # a name need not be a variable, or valid Python
+    except OptionError, SyntaxError:  # a name need not be a variable, or valid Python
         value = name
     is_work = isinstance(value, ObjectRef | Map | ActorHandle | workspace.Workspace)
     return peek_at(value if is_work else name, expression)
@@ -311,7 +311,7 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
         return
     try:
         refs = _refs(evaluate(what), what)
-    except (OptionError, SyntaxError):  # the name of a cell need not be valid Python
+    except OptionError, SyntaxError:  # the name of a cell need not be valid Python
         if any(cell.name == what for _client, cell in cells):
             print(f"rustray: The cell {what} is not running.")
             return

@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import TypeVar
 
 from rustray._client.session import Session
 from rustray._integrations.ipykernel import kernel_shell
@@ -14,10 +13,8 @@ from rustray._maps.driver.run import MapRun
 from rustray._maps.driver.spec import IN_DRIVER, RunSpec
 from rustray._maps.records import Layout
 
-R = TypeVar("R", bound=MapRun)
 
-
-def new_run(
+def new_run[R: MapRun](
     session: Session,
     spec: RunSpec,
     run_class: Callable[..., R],

@@ -60,7 +60,7 @@ def _loops_in(code: CodeType) -> list[_Loop]:
             stores = itertools.takewhile(
                 lambda step: step.opname.startswith(("STORE", "UNPACK")), steps[position + 1 :]
             )
-            # From Python 3.13, one instruction may have two variables.
+            # One instruction may have two variables.
             names = [
                 name
                 for step in stores

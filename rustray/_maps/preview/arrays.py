@@ -61,5 +61,5 @@ def count_not_finite(values: Sequence[Any]) -> int:
             return sum(map(len, values)) - sum(map(math.isfinite, chain.from_iterable(values)))
         numbers = numpy.asarray(values[0]) if len(values) == 1 else numpy.concatenate(values)
         return int(numbers.size - numpy.count_nonzero(numpy.isfinite(numbers)))
-    except (TypeError, ValueError, OverflowError, RuntimeError):  # no numbers, or a tensor on a GPU
+    except TypeError, ValueError, OverflowError, RuntimeError:  # no numbers, or a tensor on a GPU
         return 0

@@ -121,7 +121,7 @@ def stop_persistent_loop() -> None:
             _loop = None
 
 
-async def run_in(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:
+async def run_in[T](loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:
     """Await a coroutine in a loop. It gets the context variables and the cancellation of the caller."""
     if loop is asyncio.get_running_loop():
         return await coroutine

@@ -75,7 +75,7 @@ def find_submodule(name: str, folders: Sequence[str]) -> ModuleSpec | None:
     """Find a module in the folders of its package, which need not be imported."""
     try:
         return PathFinder.find_spec(name, folders)
-    except (KeyError, ModuleNotFoundError):
+    except KeyError, ModuleNotFoundError:
         # For a folder without __init__.py, Python needs the parent in `sys.modules`. Before 3.15, it raised KeyError.
         child = name.rpartition(".")[2]
         spec = ModuleSpec(name, loader=None)

@@ -138,7 +138,7 @@ class ReferenceUnpickler(bytecode.Unpickler):
         try:
             with without_garbage_collection():
                 return self.load()
-        except (MemoryError, DeserializationError):
+        except MemoryError, DeserializationError:
             raise
         except Exception as error:
             if self.unplaced:  # for example, it is the class of an object

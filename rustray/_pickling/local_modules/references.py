@@ -6,12 +6,12 @@ import contextlib
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pickle import PickleBuffer
 from typing import Any
 
 import rustray._pickling as serialization
 from rustray._base.errors import DeserializationError, SerializationError
 from rustray._base.model.atoms import ATOMS
-from rustray._base.system.buffers import pickle_buffer
 from rustray._integrations import Reduced
 from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling import modules
@@ -88,7 +88,7 @@ def refer_to_data(node: ObjectNode, scope: Scope) -> Imported | ImportedData:
                 packed = serialization.serialize(node.value)
                 if not packed.refs:
                     return ImportedData(
-                        path, signature, packed.pickle, list(map(pickle_buffer, packed.buffers))
+                        path, signature, packed.pickle, list(map(PickleBuffer, packed.buffers))
                     )
     return Imported(path)
 

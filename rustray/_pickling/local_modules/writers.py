@@ -24,7 +24,7 @@ from rustray._pickling.local_modules.scopes import Scope
 
 _ASSIGNMENTS = frozenset({"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_ATTR", "DELETE_ATTR"})
 _ITEM_ASSIGNMENTS = frozenset({"STORE_SUBSCR", "DELETE_SUBSCR", "STORE_SLICE"})
-_LOADS = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_ATTR", "LOAD_METHOD"})
+_LOADS = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_ATTR"})
 CHANGING_METHODS = frozenset(
     {
         *("add", "append", "appendleft", "clear", "discard", "extend", "fill", "insert", "move_to_end"),

@@ -17,14 +17,14 @@ class StoreAccess(Protocol):
     def __call__(self, function: Callable[[RunStore], T], /) -> T: ...
 
 
-def in_local_store(function: Callable[[RunStore], T], /) -> T:
+def in_local_store[T](function: Callable[[RunStore], T], /) -> T:
     return function(RunStore.here())
 
 
-def in_store(store: StoreAccess, function: Callable[..., T], *args: object) -> T:
+def in_store[T](store: StoreAccess, function: Callable[..., T], *args: object) -> T:
     """Call a function on the machine that has the runs, and so also the cache."""
     return store(functools.partial(_without_runs, functools.partial(function, *args)))
 
 
-def _without_runs(function: Callable[[], T], _runs: RunStore) -> T:
+def _without_runs[T](function: Callable[[], T], _runs: RunStore) -> T:
     return function()

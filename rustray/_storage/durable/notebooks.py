@@ -117,7 +117,7 @@ def known_notebooks() -> dict[str, NotebookRecord]:
     """Return the records by id, the latest one last. Only `identify` reports a damaged list."""
     try:
         return _read()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
 
 

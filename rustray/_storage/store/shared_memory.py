@@ -20,7 +20,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TypeAlias
 
 from rustray._base.system.buffers import address_of
 from rustray._base.system.files import write_at
@@ -312,7 +311,7 @@ def _copy_in_two_threads(address: int, source: int, size: int) -> None:
 # Numbers are little-endian. A block starts on a page, and each buffer starts at a multiple of 64 bytes, so vector
 # instructions can use the arrays in place. A buffer of 1 MiB or more starts on a page, which makes copying faster.
 
-Part: TypeAlias = bytes | bytearray | memoryview
+type Part = bytes | bytearray | memoryview
 """A contiguous buffer. Use `.raw()` of a `pickle.PickleBuffer`."""
 
 _ALIGN = 64

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -21,7 +22,7 @@ from rustray._client.session import Session
 from rustray._worker.peek.expression import READERS, Expression, variables_of
 from rustray._worker.peek.pause import POLL_S, Pause, is_waiting, main_stack
 from rustray._worker.stacks import is_own, stack_of
-from rustray._worker.time_limits import current_frames, line_at, raise_in_thread
+from rustray._worker.time_limits import line_at, raise_in_thread
 
 FIRST_ATTEMPT_S = 2.5
 ATTEMPT_S = 10.0
@@ -38,7 +39,7 @@ def _other_threads() -> set[FrameType]:
     """Return the innermost frames of the threads, besides the main thread, that run a call or the user's code."""
     return {
         inner
-        for ident, inner in current_frames().items()
+        for ident, inner in sys._current_frames().items()
         if ident != threading.main_thread().ident
         and not any(frame.f_code.co_filename == __file__ for frame in stack_of(inner))
         and any(is_own(frame) or frame.f_code.co_name == "_attempt" for frame in stack_of(inner))
@@ -78,7 +79,7 @@ class Peeks:
             while not ended.wait(POLL_S) and not pause.check() and time.monotonic() < deadline:
                 if pause.is_refused:
                     raise UnsupportedError(
-                        "peek cannot pause this work. A tracer follows it, or a running function uses locals()."
+                        "peek cannot pause this work, because a debugger or another tracer follows it."
                     )
             task = next((task for task in self._tasks() if self._is_wanted(query, task)), None)
             if ended.is_set() or (query.task and task is None):

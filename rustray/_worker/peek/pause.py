@@ -31,7 +31,7 @@ from types import FrameType
 from typing import Any
 
 from rustray._base.errors.task_error import is_rustray_file
-from rustray._worker.stacks import has_users_snapshot, is_own, stack_of
+from rustray._worker.stacks import is_own, stack_of
 from rustray._worker.time_limits import frame_of
 
 CALL_S = 0.3
@@ -96,7 +96,7 @@ class Pause:
     stack
         The frames of the main thread while it is paused. It is empty before, and after an interrupt of the work.
     is_refused
-        Whether a debugger or another tracer is in the way, or a function that uses `locals()`.
+        Whether a debugger or another tracer is in the way.
     """
 
     def __init__(self, names: Collection[str], waited_s: float, *, is_actor: bool) -> None:
@@ -153,11 +153,10 @@ class Pause:
 
     def on_signal(self, inner: FrameType) -> None:
         tracer = sys.gettrace()
-        stack = stack_of(inner)
-        is_traced = tracer is not None and not isinstance(getattr(tracer, "__self__", None), Pause)
-        if is_traced or any(map(has_users_snapshot, filter(is_own, stack))):
+        if tracer is not None and not isinstance(getattr(tracer, "__self__", None), Pause):
             self.is_refused = True
             return
+        stack = stack_of(inner)
         if self._lines_due:
             self._plan(stack)
         for frame in stack:
@@ -173,7 +172,7 @@ class Pause:
                 outer.f_trace = None
             return None
         is_near = is_own(frame) or (frame.f_back and is_own(frame.f_back))
-        return self._trace if is_near and not has_users_snapshot(frame) else None
+        return self._trace if is_near else None
 
     def _is_place(self, frame: FrameType, event: str) -> bool:
         now = monotonic()

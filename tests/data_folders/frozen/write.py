@@ -2,9 +2,9 @@
 
     python - tests/data_folders/frozen/VERSION.zip < tests/data_folders/frozen/write.py
 
-Run it on Linux with Python 3.11. Heads store the module path and the host name, so use an environment with a neutral
+Run it on Linux with Python 3.14. Heads store the module path and the host name, so use an environment with a neutral
 path, inside `unshare --net --uts`. tests/integration/upgrades opens each archive.
-An archive is never written again.
+An archive is never written again. 0.12.0.zip is from Python 3.11.
 
     data/         the data folder: failed loops, finished runs, durable values and undelivered files
     heads/        the storage of three heads, with a snapshot, later entries of the journal and a detached actor

@@ -81,7 +81,7 @@ print("done")
 @pytest.mark.slow
 @pytest.mark.skipif(not FOLDER.is_dir(), reason=f"the lowest versions are not installed in {FOLDER}")
 def test_three_heads_with_tls_survive_their_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    installed = versions([pin for pin in pins() if pin.marker is None or pin.marker.evaluate()], "==")
+    installed = versions(pins(), "==")
     expected = {name: (MODULES.get(name, name), version) for name, version in installed.items()}
     monkeypatch.setenv("RUSTRAY_TLS_DIR", str(tmp_path))
     assert run_program(PROGRAM.format(expected=expected), str(tmp_path), str(FOLDER)).split()[-1] == "done"

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import ipykernel
 import pytest
 
 from rustray._worker.output import BAR_S
@@ -343,7 +342,6 @@ def test_output_of_a_background_cell_appears_below_that_cell(notebook: Notebook,
     assert again.text["stdout"] == "from behind\n" and again.displays == [{"text/plain": "{'n': 1}"}]
 
 
-@pytest.mark.skipif(ipykernel.version_info < (7,), reason="kernels have subshells since ipykernel 7")
 @pytest.mark.slow
 def test_cells_that_run_at_once_in_subshells(notebook: Notebook, gate: Gate) -> None:
     client = notebook.client

@@ -1,6 +1,5 @@
 """Tasks and actors whose annotations use names that are not defined. Python 3.14 allows this."""
 
-import sys
 import threading
 from typing import TYPE_CHECKING
 
@@ -11,8 +10,6 @@ from rustray.exceptions import SerializationError
 
 if TYPE_CHECKING:
     from decimal import Decimal
-
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="needs Python 3.14")
 
 
 def test_tasks_and_actors_run_and_check_their_arguments() -> None:
@@ -25,7 +22,7 @@ def test_tasks_and_actors_run_and_check_their_arguments() -> None:
         def __init__(self, price: Decimal) -> None:
             self.price = price
 
-        def link(self, other: "Node | None" = None, price: Decimal | None = None) -> Decimal:
+        def link(self, other: Node | None = None, price: Decimal | None = None) -> Decimal:
             return self.price
 
     rustray.init(num_cpus=1)

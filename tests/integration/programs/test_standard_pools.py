@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import unittest
 from collections.abc import Iterator
 from typing import Any
@@ -46,14 +45,9 @@ def cluster() -> Iterator[None]:
     rustray.shutdown()
 
 
-def standard_class(name: str, *modules: str) -> Any:
-    """Return a class of CPython's tests from the first of the modules that has it."""
-    for module in modules:
-        try:
-            return getattr(importlib.import_module(f"test.{module}"), name)
-        except (ImportError, AttributeError):
-            continue
-    pytest.skip(f"this Python has no test.{modules[0]}")
+def standard_class(name: str, module: str) -> Any:
+    """Return a class of CPython's tests."""
+    return getattr(pytest.importorskip(f"test.{module}"), name)
 
 
 def run(*bases: type, **attributes: object) -> None:
@@ -82,6 +76,6 @@ def test_pool(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_executor(name: str, module: str) -> None:
-    package = "test_concurrent_futures"  # one file before Python 3.11.5
-    tests = standard_class(name, f"{package}.{module}", package)
-    run(tests, standard_class("ExecutorMixin", f"{package}.util", package), executor_type=Executor)
+    package = "test_concurrent_futures"
+    tests = standard_class(name, f"{package}.{module}")
+    run(tests, standard_class("ExecutorMixin", f"{package}.util"), executor_type=Executor)

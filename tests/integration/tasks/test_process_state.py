@@ -6,10 +6,8 @@ import asyncio
 import os
 import random
 import signal
-import sys
 import tempfile
 import time
-import warnings
 
 import pytest
 
@@ -102,12 +100,9 @@ class TestRandomGenerators:
 class TestEventLoop:
     @staticmethod
     def run_in_current_loop():
-        if sys.version_info >= (3, 14):  # a new process has no loop
-            with pytest.raises(RuntimeError, match="no current event loop"):
-                asyncio.get_event_loop()
-            return "done"
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # since Python 3.12
-            return asyncio.get_event_loop().run_until_complete(asyncio.sleep(0, "done"))
+        with pytest.raises(RuntimeError, match="no current event loop"):  # a new process has no loop
+            asyncio.get_event_loop()
+        return "done"
 
     def test_after_asyncio_run(self):
         assert run_two(lambda: asyncio.run(asyncio.sleep(0)), self.run_in_current_loop) == "done"

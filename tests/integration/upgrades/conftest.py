@@ -20,5 +20,6 @@ def frozen(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
         archive.extractall(folder)
     for path in folder.rglob("*"):
         path.chmod(0o700 if path.is_dir() else 0o600)
+    (tmp_path / "python").write_text("3.11" if request.param.stem == "0.12.0" else "3.14")
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(folder / "data"))
     return folder

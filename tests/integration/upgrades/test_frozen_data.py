@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import pickle
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -14,6 +15,7 @@ import pandas as pd
 import pytest
 
 import rustray
+from rustray._base.system.bytecode import PYTHON
 from rustray._base.system.processes import file_system_view
 from rustray._base.wire import disk_format
 from rustray._base.wire.builds import INSTALLATION
@@ -25,14 +27,17 @@ from tests.support import WAIT_S, rustray_command
 from tests.support.notebook import Notebook
 from tests.unit.file_sync.node import Node
 
-IS_SAME_PYTHON = sys.version_info[:2] == (3, 11)
-OTHER_PYTHON = r"stored with Python 3\.11.* cannot run in Python {}\.{}".format(*sys.version_info)
+OTHER_PYTHON = rf"stored with Python 3\.1[14].* cannot run in Python {re.escape(PYTHON)}"
 HEADS = [f"127.0.12.{number}:6380" for number in (1, 2, 3)]
 
 
-def check_code(call: Callable[[], object], expected: object) -> None:
+def is_same_python(frozen: Path) -> bool:
+    return (frozen.parent / "python").read_text() == PYTHON
+
+
+def check_code(frozen: Path, call: Callable[[], object], expected: object) -> None:
     """Stored code works in its own version of Python. In another version, its error names both."""
-    if IS_SAME_PYTHON:
+    if is_same_python(frozen):
         assert call() == expected
     else:
         with pytest.raises(RuntimeError, match=OTHER_PYTHON):
@@ -63,13 +68,13 @@ def test_durable_values(frozen: Path) -> None:
         assert rustray.get("table").iloc[2].tolist() == [0, pd.Timestamp("2020-01-03"), "c"]
         model = rustray.get("model")
         assert model.n == 3
-        check_code(lambda: model.predict(2), 6)
+        check_code(frozen, lambda: model.predict(2), 6)
         ((config, pair),) = rustray.get("by_config").items()
         assert (config.n, pair.tag, pair.y) == (1, "a", 2)
-        check_code(config.doubled, 2)
-        check_code(lambda: repr(config), "Config(n=1)")
-        check_code(lambda: rustray.get("function")(2), 6)
-        check_code(lambda: rustray.get(rustray.get("task").remote(3)), 9)
+        check_code(frozen, config.doubled, 2)
+        check_code(frozen, lambda: repr(config), "Config(n=1)")
+        check_code(frozen, lambda: rustray.get("function")(2), 6)
+        check_code(frozen, lambda: rustray.get(rustray.get("task").remote(3)), 9)
         error = rustray.get("error")
         assert isinstance(error, ValueError) and error.code == -2 and "code -2" in str(error)
 
@@ -80,7 +85,7 @@ def test_finished_runs(frozen: Path) -> None:
     assert [row["fits"].n for row in loop.results] == [1, 2]
     (cell,) = rustray.runs("finished_cell")
     assert (cell.results.n, cell.variables["trained"].n) == (7, 5)
-    check_code(lambda: cell.variables["trained"].predict(2), 10)
+    check_code(frozen, lambda: cell.variables["trained"].predict(2), 10)
     assert [config.n for config in rustray.runs("finished_map")[0].results] == [1, 2]
 
 
@@ -103,7 +108,7 @@ def test_each_failed_loop_resumes(frozen: Path) -> None:
             shown = notebook.run(cell.replace("6 // n", "6 // (n or 6)").replace("'old'", "'new'"))
             results[name] = shown.error or notebook.run("print(rows); del rows").text["stdout"].strip()
             print(name, shown.text, shown.cards)  # pytest shows the reasons after a failure
-    if IS_SAME_PYTHON:
+    if is_same_python(frozen):
         assert results == dict.fromkeys(cells, str(kept))
     else:
         computed = {
@@ -161,7 +166,7 @@ def test_three_heads_keep_their_pairs_and_detached_actors(
             pairs = {key: rustray.kv.get(key) for key in rustray.kv.keys("")}
             assert pairs == {"before": b"in the snapshot", "after": b"in the journal"}
             for name, total in ("counter", 40), ("later", 7):
-                if IS_SAME_PYTHON:
+                if is_same_python(frozen):
                     assert rustray.get(rustray.get_actor(name).add.remote(2), timeout=WAIT_S) == total + 2
                 else:
                     check_that_it_cannot_restart(name)

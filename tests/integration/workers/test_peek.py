@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import queue
 import sys
 import threading
@@ -232,8 +231,7 @@ def test_a_peek_leaves_the_dict_of_locals_alone(gate: Gate) -> None:
         return [*config, str(config["rate"])]
 
     ref = started(fit, gate)
-    with contextlib.suppress(UnsupportedError):  # before Python 3.13
-        rustray.peek(ref, "step")
+    rustray.peek(ref, "step")
     gate.open()
     assert rustray.get(ref) == ["gate", "rate", "1.0"]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import sys
 
 import pytest
 
@@ -66,7 +65,6 @@ def test_an_empty_iterator_above_the_loop_raises_its_own_error() -> None:
         LocalNotebook().run_loop("first = next(iter([]))\nfor x in [1]: solve(x)")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="needs t-strings")
 def test_a_t_string_in_an_ordered_line_keeps_its_expressions() -> None:
     cell = """
         best, out = 0, []

@@ -25,30 +25,30 @@ from rustray._maps.records import Layout, Report, RunningElement, Status
 from rustray._maps.state import MapState
 from rustray.errors import OptionError
 
+NEEDS_3_15 = pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15")
+
 
 @pytest.mark.parametrize(
-    ("minor", "source", "reads", "binds"),
+    ("source", "reads", "binds"),
     [
-        (11, "y = [f for f in xs]", "xs", "y"),
-        (11, "y = {f: g for f in xs for g in {h for h in f}}", "xs", "y"),
-        (11, "y = [f for f in f]", "f", "y"),
-        (11, "y = [f for f in xs], f", "f xs", "y"),
-        (11, "[(last := f) for f in xs]", "xs", "last"),
-        (11, "def g():\n    return [f for f in xs], f", "f xs", "g"),
-        (11, "y = await job", "job", "y"),
-        (11, "y = [await f async for f in xs]", "xs", "y"),
-        (11, "async with a as b:\n    async for c in b:\n        await c", "a", "b c"),
-        (11, "def g(x: Unit): ...", "Unit", "g"),
-        (12, "type A[T] = dict[T, Unit]\nA", "Unit dict", "A"),
-        (12, "def g[T: Unit](x: T): ...", "Unit", "g"),
-        (14, "y = t'{a:{b}}'", "a b", "y"),
-        (15, "y = [*f for f in xs], {**f for f in ds}", "ds xs", "y"),
-        (15, "lazy import wave\nwave", "", "wave"),
+        ("y = [f for f in xs]", "xs", "y"),
+        ("y = {f: g for f in xs for g in {h for h in f}}", "xs", "y"),
+        ("y = [f for f in f]", "f", "y"),
+        ("y = [f for f in xs], f", "f xs", "y"),
+        ("[(last := f) for f in xs]", "xs", "last"),
+        ("def g():\n    return [f for f in xs], f", "f xs", "g"),
+        ("y = await job", "job", "y"),
+        ("y = [await f async for f in xs]", "xs", "y"),
+        ("async with a as b:\n    async for c in b:\n        await c", "a", "b c"),
+        ("def g(x: Unit): ...", "Unit", "g"),
+        ("type A[T] = dict[T, Unit]\nA", "Unit dict", "A"),
+        ("def g[T: Unit](x: T): ...", "Unit", "g"),
+        ("y = t'{a:{b}}'", "a b", "y"),
+        pytest.param("y = [*f for f in xs], {**f for f in ds}", "ds xs", "y", marks=NEEDS_3_15),
+        pytest.param("lazy import wave\nwave", "", "wave", marks=NEEDS_3_15),
     ],
 )
-def test_names_of_a_cell_on_each_python(minor: int, source: str, reads: str, binds: str) -> None:
-    if sys.version_info < (3, minor):
-        pytest.skip(f"needs Python 3.{minor}")
+def test_names_of_a_cell(source: str, reads: str, binds: str) -> None:
     code = read_cell(source, "c")
     assert (sorted(code.reads), sorted(code.binds)) == (reads.split(), binds.split())
 

@@ -78,7 +78,6 @@ def test_annotations_arrive(tmp_path: Path) -> None:
     )
 
 
-@since(12)
 def test_type_parameters_and_aliases(tmp_path: Path) -> None:
     run_program(
         tmp_path,
@@ -116,7 +115,6 @@ def test_type_parameters_and_aliases(tmp_path: Path) -> None:
     )
 
 
-@since(13)
 def test_defaults_of_type_parameters(tmp_path: Path) -> None:
     run_program(
         tmp_path,
@@ -132,7 +130,6 @@ def test_defaults_of_type_parameters(tmp_path: Path) -> None:
     )
 
 
-@since(14)
 def test_annotations_with_names_that_are_not_defined(tmp_path: Path) -> None:
     run_program(
         tmp_path,

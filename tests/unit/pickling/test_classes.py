@@ -271,9 +271,10 @@ def test_decorated_functions_and_annotations(tmp_path: Path) -> None:
             lambda: Age(3) >= Age(2),
             lambda: P.__name__ == "P" and tuple[typing.Unpack[Ts]] is not None,
         ]
-        if sys.version_info >= (3, 12):
-            exec("type Rows = list[int]\\ndef total(rows: Rows) -> int:\\n    return sum(rows)")
-            USES.append(lambda: total([1, 2]) == 3 and Rows.__value__ == list[int])
+        type Rows = list[int]
+        def total(rows: Rows) -> int:
+            return sum(rows)
+        USES.append(lambda: total([1, 2]) == 3 and Rows.__value__ == list[int])
         for number, use in enumerate(USES):
             assert worker.run(use), f"use {number}"
         """,

@@ -9,7 +9,7 @@ Start with `tasks`, the messages between a submitter and a worker.
 import sys
 from collections.abc import Callable
 from operator import attrgetter
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, Union
+from typing import Any, Concatenate, TypeVar, Union
 
 from rustray._base.errors import OptionError
 from rustray._base.model.structs import Struct
@@ -51,7 +51,6 @@ class FieldError(OptionError):
 
 
 M = TypeVar("M", bound=Message)
-P = ParamSpec("P")
 
 
 def handled_class(handler: Callable[..., object]) -> Any:
@@ -60,7 +59,7 @@ def handled_class(handler: Callable[..., object]) -> Any:
     return attrgetter(name)(sys.modules[handler.__module__])
 
 
-class Dispatcher(Generic[P]):
+class Dispatcher[**P]:
     """Passes each message to the handler of its class. `P` are further arguments, such as the sender."""
 
     def __init__(self) -> None:

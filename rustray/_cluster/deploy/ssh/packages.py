@@ -14,22 +14,21 @@ from rustray._cluster.deploy.ssh import bootstrap
 
 REQUIREMENTS = (
     "PySyncObj==0.3.17",
-    "backports.zstd>=1.0.0; python_version < '3.14'",
     "cloudpickle>=3.1.1,<3.2",
     "cryptography>=41.0.0",
-    "grpcio>=1.62.0",
-    "msgspec>=0.19.0",
+    "grpcio>=1.75.1",
+    "msgspec>=0.20.0",
     "nvidia-ml-py>=12.535.77",
     "packaging>=22.0",
     "pathspec>=0.12.1",
     "prometheus-client>=0.17.0",
-    "protobuf>=4.25.1",
+    "protobuf>=6.31.1",
     "psutil>=5.9.4",
     "pyfastcdc==0.3.1",
     "rich>=13.7.0",
     "setproctitle>=1.3.7; sys_platform == 'linux'",
     "threadpoolctl>=3.5.0",
-    "xxhash>=3.4.1",
+    "xxhash>=3.6.0",
 )
 """The dependencies in pyproject.toml. RustRay may run from a folder, without metadata."""
 SAMPLED_FILES = 20

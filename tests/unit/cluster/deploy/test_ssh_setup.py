@@ -199,7 +199,7 @@ def test_an_existing_environment_gets_only_missing_and_old_dependencies() -> Non
     versions = dict.fromkeys(
         ("cryptography", "grpcio", "packaging", "pathspec", "protobuf", "psutil", "rich"), "99"
     )
-    versions |= {"backports.zstd": "99", "threadpoolctl": "99"}
+    versions |= {"threadpoolctl": "99"}
     versions |= {"nvidia-ml-py": "99", "prometheus-client": "99", "pyfastcdc": "0.3.1", "xxhash": "99"}
     plan = packages.plan_for_existing(MAC, versions | {"PySyncObj": "0.3.17", "cloudpickle": "2.2"})
     assert [text.partition("<")[0].partition(">")[0] for text in plan["additions"]] == [
