@@ -82,7 +82,7 @@ def add_import_hook(finder: Any, *, outlives_session: bool = False) -> None:
     if finder not in sys.meta_path:
         sys.meta_path.insert(0, finder)
         _patches.append(
-            _Patch("sys.meta_path", functools.partial(_remove_import_hook, finder), outlives_session)
+            _Patch("sys.meta_path", functools.partial(remove_import_hook, finder), outlives_session)
         )
 
 
@@ -93,10 +93,10 @@ def using_import_hook(finder: Any) -> Iterator[None]:
     try:
         yield
     finally:
-        _remove_import_hook(finder)
+        remove_import_hook(finder)
 
 
-def _remove_import_hook(finder: Any) -> None:
+def remove_import_hook(finder: Any) -> None:
     # A new list, because an import in another thread would skip a finder of the old list.
     sys.meta_path = [other for other in sys.meta_path if other is not finder]
 
