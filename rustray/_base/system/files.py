@@ -11,7 +11,6 @@ import os
 import stat
 import struct
 import sys
-import threading
 import time
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -56,11 +55,16 @@ def read_end(path: str, size: int) -> str:
         return ""
 
 
-def uncounted_read(fd: int, size: int, offset: int) -> bytes:
-    """Do the same as `os.pread`, but hide the bytes from `io_counters`, because no task has asked for them."""
+def uncount(size: int) -> None:
+    """Hide bytes that were read from `io_counters`, because they are no data of a task."""
     global _uncounted_bytes
+    _uncounted_bytes += size
+
+
+def uncounted_read(fd: int, size: int, offset: int) -> bytes:
+    """Do the same as `os.pread`, but hide the bytes from `io_counters`."""
     data = os.pread(fd, size, offset)
-    _uncounted_bytes += len(data)
+    uncount(len(data))
     return data
 
 
@@ -72,16 +76,15 @@ def io_counters() -> IoCounters | None:
     return counters._replace(read=counters.read - _uncounted_bytes)
 
 
-def bytes_read_by(thread: threading.Thread) -> int:
+def bytes_read_by(native_id: int | None) -> int:
     """Return the bytes of all calls of `read` in a running thread. 0 if they are unknown."""
-    counters = _read_counters(f"/proc/self/task/{thread.native_id}/io")
+    counters = _read_counters(f"/proc/self/task/{native_id}/io")
     return counters.read if counters else 0
 
 
 def _read_counters(path: str) -> IoCounters | None:
     try:
-        with open(path, "rb", buffering=0) as file:
-            words = file.read(1000).split()
+        words = read_system_file(path).split()
     except OSError:
         return None
     return IoCounters(read=int(words[1]), written=int(words[3]))  # "rchar" and "wchar" in proc_pid_io(5)

@@ -26,7 +26,7 @@ from rustray._base.system.files import is_virtual
 from rustray._fingerprints.files.appended import is_log_handler
 from rustray._fingerprints.files.names import words
 from rustray._fingerprints.files.stamps import MATCHING, Use
-from rustray._integrations import sqlite
+from rustray._integrations import import_reads, sqlite
 from rustray._integrations.file_events import report_file_events
 
 if TYPE_CHECKING:
@@ -130,6 +130,7 @@ def _install() -> None:
     """Install the audit hook. It cannot be removed and slows some libraries down, so this waits for its first use."""
     patches.listen(_EVENTS, _on_event)
     report_file_events(_on_event)
+    import_reads.uncount_imports()
 
 
 @patches.once
@@ -152,7 +153,12 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
         if isinstance(args[1], tuple):  # a Unix socket has a path instead
             connections += 1
         return
-    if event == "open" and type(args[0]) is str and args[2] & os.O_ACCMODE == os.O_RDONLY:
+    if (
+        event == "open"
+        and type(args[0]) is str
+        and args[2] & os.O_ACCMODE == os.O_RDONLY
+        and not import_reads.importer.depth
+    ):
         for observation in _running.copy():  # the system counts the bytes of the whole process
             observation.opened[args[0]] = observation.opened.get(args[0], 0) + 1
     if _is_machinery(event, caller):

@@ -40,6 +40,8 @@ _WRITE_SLACK = 64
 """This many written bytes need no file to explain them: the threads of a worker wake each other with a few bytes."""
 _READ_SLACK = 512
 """This many read bytes need no file to explain them: reading the counters also counts."""
+_START_SLACK = 64 << 10
+"""The same after an import. At its first use, a library reads files of the system: Polars reads 45 KB."""
 
 
 class KeptFiles(NamedTuple):
@@ -258,7 +260,7 @@ class BatchFiles:
         self._modules = len(sys.modules)
         self._connections = events.connections
         self.opened: Counter[str] = Counter()
-        """How often Python has opened each file for reading, also for a library, a traceback or `per_worker`."""
+        """How often Python has opened each file for reading, also for a library or a traceback, but not in imports."""
 
     @contextlib.contextmanager
     def element(self, position: Callable[[], int]) -> Iterator[None]:
@@ -355,9 +357,10 @@ class BatchFiles:
             if read > 0 and os.path.isfile(path):
                 with contextlib.suppress(OSError):
                     read -= count * _readable_bytes(path)
-        # Imports, fonts and TLS connections are read too.
-        has_other_reads = len(sys.modules) != self._modules or events.connections != self._connections
-        if read <= 0 or has_other_reads or has_open_stream():
+        if len(sys.modules) != self._modules:
+            read -= _START_SLACK
+        # Fonts and TLS connections are read too.
+        if read <= 0 or events.connections != self._connections or has_open_stream():
             read = 0
         if 0 < written <= _WRITE_SLACK:
             return read, any(files.has_changed_file(most_bytes=written) for files in elements)
@@ -366,7 +369,9 @@ class BatchFiles:
 
 def _background_reads() -> int:
     """Return the bytes that RustRay's background thread has read, for example to measure the free memory."""
-    return sum(bytes_read_by(thread) for thread in threading.enumerate() if thread.name == THREAD_NAME)
+    return sum(
+        bytes_read_by(thread.native_id) for thread in threading.enumerate() if thread.name == THREAD_NAME
+    )
 
 
 def _readable_bytes(path: str) -> int:

@@ -461,7 +461,6 @@ def f(x):
     return zarr.open_array(repository.readonly_session("main").store, path="rain", mode="r")[x]
 
 rustray.init("local", num_cpus=1)
-rustray.map(f, [0])  # during an import, the worker cannot tell which bytes are data
 rustray.map(f, range(3), cache=True)
 again = rustray.map(f, range(3), cache=True)._state
 from rustray._maps import progress
@@ -474,6 +473,52 @@ assert "from the cache" not in progress.summary(again) and "depends_on" in str(p
 def test_values_from_an_open_icechunk_repository_stay_out_of_the_cache() -> None:
     pytest.importorskip("icechunk")
     run_program(ICECHUNK, folder=Path.cwd())
+
+
+IMPORTING = """
+import ctypes, os, rustray, sys
+from rustray._maps import progress
+
+def f(x):
+    exec(source, {"x": x, "ctypes": ctypes})
+    return os.urandom(8)
+
+source = sys.argv[1]
+rustray.init("local", num_cpus=1)
+first, again = (rustray.map(f, [0], cache=True) for _ in range(2))
+print("cached" if list(first) == list(again) else "computed", "depends_on" in str(progress.sentences(first._state)))
+"""
+
+
+@pytest.mark.linux
+def test_an_import_does_not_hide_the_reads_of_compiled_code() -> None:
+    Path("../table0").write_bytes(bytes(100_000))
+    read = "import wave; c = ctypes.CDLL(None); c.read(c.open(b'../table%d' % x, 0), buffer, 100_000)"
+    source = f"buffer = ctypes.create_string_buffer(100_000); {read}"
+    assert run_program(IMPORTING, source, folder=Path.cwd()).split()[-2:] == ["computed", "True"]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import pandas; pandas.DataFrame({'a': ['b']}).groupby('a').size()",
+        "import sklearn.cluster as c; c.KMeans(1).fit([[0.0], [1.0]])",
+        "import io, matplotlib.figure as m; f = m.Figure(); f.text(0, 0, 'a'); f.savefig(io.BytesIO())",
+        *(
+            pytest.param(source, marks=pytest.mark.slow)
+            for source in (
+                "import torch; torch.ones(99, 99).softmax(0).svd()",
+                "import numba; numba.njit(lambda n: n + 1)(x)",
+                "import jax; jax.jit(lambda n: n + 1)(x)",
+                "import polars; polars.DataFrame({'a': [1]}).sum()",
+                "import duckdb; duckdb.sql('select 1').df()",
+            )
+        ),
+    ],
+)
+def test_the_first_use_of_a_library_is_cached(source: str) -> None:
+    pytest.importorskip(source.split()[1].strip(";,"))
+    assert run_program(IMPORTING, source, folder=Path.cwd()).split()[-2:] == ["cached", "False"]
 
 
 @pytest.mark.parametrize("column", ["x", "NAMES"])
