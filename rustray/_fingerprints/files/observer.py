@@ -38,8 +38,8 @@ _REPEATED = 200
 """A report repeats this many kept files from earlier reports, because the report of a task that is retried is lost."""
 _WRITE_SLACK = 64
 """This many written bytes need no file to explain them: the threads of a worker wake each other with a few bytes."""
-_READ_SLACK = 512
-"""This many read bytes need no file to explain them: reading the counters also counts."""
+_READ_SLACK = 4 << 10
+"""This many read bytes need no file to explain them: the counters themselves, or /proc/self/environ for PyTorch."""
 _START_SLACK = 64 << 10
 """The same after an import. At its first use, a library reads files of the system: Polars reads 45 KB."""
 

@@ -152,7 +152,7 @@ def test_a_batch_notebook_resumes_only_its_own_run(tmp_path: Path) -> None:
     def computed(name: str, last_line: str) -> int:
         sweep = (
             "%%remote --map -o results --name results --resume\nfor n in range(4):\n"
-            f"    open('calls', 'a').write('x')\n    {last_line}"
+            f"    open('calls.log', 'a').write('x')\n    {last_line}"
         )
         cells = [new_code_cell("%load_ext rustray\n%rustray init --num-cpus 1"), new_code_cell(sweep)]
         nbformat.write(new_notebook(cells=cells), tmp_path / name)
