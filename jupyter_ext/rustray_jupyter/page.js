@@ -89,7 +89,7 @@ async function receive() {
 }
 
 for (let failures = 0; ; ) {
-  if (!visible) await new Promise((resolve) => (onVisible = () => resolve()));
+  if (!visible) await new Promise((resolve) => (onVisible = () => resolve(null)));
   const succeeded = await receive().catch((error) => {
     panels.setState("reconnecting", `No connection to the Jupyter server: ${error.message}. Retrying …`);
   });

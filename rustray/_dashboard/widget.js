@@ -114,7 +114,7 @@ function laidOut(element) {
     const observer = new ResizeObserver(() => {
       if (!element.clientWidth) return;
       observer.disconnect();
-      resolve();
+      resolve(null);
     });
     observer.observe(element);
   });
@@ -248,7 +248,7 @@ async function draw(model, el) {
 // Announces this page, and resolves when the kernel has sent the plots. A busy kernel may answer only after its cells.
 function plotsReceived(model, el, signal) {
   return new Promise((resolve) => {
-    if (model.get("bokehjs_gz")?.byteLength) return resolve();
+    if (model.get("bokehjs_gz")?.byteLength) return resolve(null);
     const announce = () => {
       try {
         model.send({});
@@ -266,7 +266,7 @@ function plotsReceived(model, el, signal) {
     model.on("change:ended", stop);
     model.on("change:bokehjs_gz", () => {
       stop();
-      resolve();
+      resolve(null);
     });
     announce();
     if (model.get("ended")) stop();
