@@ -454,7 +454,7 @@ ICECHUNK = """
 import icechunk, numpy, rustray, zarr
 repository = icechunk.Repository.create(icechunk.local_filesystem_storage("store"))
 session = repository.writable_session("main")
-zarr.create_array(session.store, name="rain", data=numpy.random.rand(10_000))
+zarr.create_array(session.store, name="rain", data=numpy.random.rand(100_000))
 session.commit("rain")
 
 def f(x):
