@@ -124,14 +124,16 @@ add_chromium() {
 
 add_shellcheck() { command -v shellcheck >/dev/null || add_packages shellcheck; }
 
-# Installs the servers for tests/launchers and tests/ssh.
+# Installs the servers for tests/launchers and tests/ssh, and the login shells that their users may have.
 add_servers() {
+    local shell
     if ! command -v slurmctld >/dev/null; then add_packages slurmctld slurmd slurm-client; fi
     if ! command -v bindfs >/dev/null; then add_packages bindfs; fi
     if ! command -v sshd >/dev/null; then add_packages openssh-server openssh-client; fi
-    if ! command -v nft >/dev/null || ! command -v ip >/dev/null || ! command -v tcsh >/dev/null; then
-        add_packages nftables iproute2 tcsh
-    fi
+    if ! command -v nft >/dev/null || ! command -v ip >/dev/null; then add_packages nftables iproute2; fi
+    for shell in tcsh zsh fish; do
+        if ! command -v "$shell" >/dev/null; then add_packages "$shell"; fi
+    done
 }
 
 add_packages() {
