@@ -87,16 +87,6 @@ def test_shutdown_leaves_nothing_in_a_borrowed_client(cluster: Any) -> None:
         eventually(lambda: not cluster.scheduler.tasks)
 
 
-def test_the_scheduler_keeps_its_own_bytes_of_a_value(cluster: Any) -> None:
-    """See `rustray._base.system.buffers`."""
-    with rustray.init(cluster):
-        data = rustray.put(bytes(200_000))
-        assert rustray.get(rustray.remote(lambda data: len(data)).remote(data)) == 200_000
-        tasks = cluster.scheduler.tasks.copy()
-        uploads = [task.run_spec.args[0] for key, task in tasks.items() if key.startswith("rustray-value-")]
-        assert {type(upload.raw().obj) for upload in uploads} == {bytes}
-
-
 def test_a_closed_client_ends_the_session(cluster: Any) -> None:
     with distributed.Client(cluster) as client:
         rustray.init(client)

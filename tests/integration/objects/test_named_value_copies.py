@@ -6,14 +6,13 @@ import inspect
 import os
 import random
 import signal
-import sqlite3
 import subprocess
 import sys
 import textwrap
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import numpy as np
@@ -21,6 +20,7 @@ import psutil
 import pytest
 
 import rustray
+from rustray._base.system.shared_lock import SharedLock
 from rustray._storage.durable import store_folder
 from rustray._storage.durable.store import DurableStore
 from rustray.errors import (
@@ -32,7 +32,7 @@ from rustray.errors import (
 )
 from rustray.testing import Cluster, Node
 from rustray.util import state
-from tests.support import close_pipes, eventually, run_program, rustray_command, start_program
+from tests.support import WAIT_S, close_pipes, eventually, run_program, rustray_command, start_program
 from tests.support.patient_head import PatientCluster
 
 
@@ -315,8 +315,7 @@ def test_what_becomes_durable(data_folder: Path, tmp_path: Path, cluster: Cluste
             rustray.put(value, name="new")
 
     # The node ends while it waits for the lock. The program cannot know whether it has written the value.
-    with closing(sqlite3.connect(data_folder / "durable-values/index.sqlite")) as index:
-        index.execute("BEGIN IMMEDIATE")
+    with SharedLock(str(data_folder / "durable-values/lock"), WAIT_S):
         with ThreadPoolExecutor(1) as thread:
             put = thread.submit(rustray.put, bytes(100_000), name="new")
             eventually(lambda: list(data_folder.glob("*/incoming/*")))
