@@ -12,7 +12,8 @@ if TYPE_CHECKING:
 
 
 def find_reducer(kind: type) -> Reducer | None:
-    return _reduce_annotated if class_name(kind) == "anndata._core.anndata.AnnData" else None
+    is_annotated = class_name(kind) in ("anndata.AnnData", "anndata._core.anndata.AnnData")
+    return _reduce_annotated if is_annotated else None
 
 
 def _reduce_annotated(data: AnnData) -> Reduced:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
 import pytest
 
 from tests.engines.conftest import START_S, Python, is_listening, ray_head
@@ -230,6 +231,16 @@ def test_a_loop_fails_although_it_has_caught_the_error(project: Project) -> None
     assert "has caught this error" in project.notebook.run(f"%%remote --map\n{loop}").error
 
 
+@pytest.fixture
+def workers_have_msgspec(cluster: Cluster) -> Iterator[None]:
+    """Zarr needs it, but all other tests must work without it."""
+    link = cluster.top / "packages/msgspec"
+    link.symlink_to(msgspec.__path__[0])
+    yield
+    link.unlink()
+
+
+@pytest.mark.usefixtures("workers_have_msgspec")
 def test_a_written_zarr_store_is_readable(project: Project) -> None:
     project.run("import zarr")
     create = "zarr.create_array(f'{i}.zarr', data=np.full(4, i), chunks=(2,), zarr_format=2)"

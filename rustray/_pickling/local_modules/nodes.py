@@ -35,8 +35,8 @@ from rustray._pickling.layouts import READABLE_BASES, attributes_of, dict_of, it
 UNCHANGING = frozenset(
     {
         *("builtins.code", "builtins.object", "builtins.sentinel", "__future__._Feature", "re.Pattern"),
-        *("decimal.Decimal", "fractions.Fraction", "pathlib.PosixPath", "pathlib._local.PosixPath"),
-        *("logging.Logger", "logging.RootLogger", "numpy.ufunc", "types.GenericAlias", "types.UnionType"),
+        *("decimal.Decimal", "fractions.Fraction", "pathlib.PosixPath"),
+        *("logging.Logger", "logging.RootLogger", "numpy.ufunc", "types.GenericAlias"),
     }
 )
 """The pickles of these values never change. The list only saves the time of hashing them."""

@@ -47,7 +47,7 @@ def cluster() -> Iterator[None]:
 
 def standard_class(name: str, module: str) -> Any:
     """Return a class of CPython's tests."""
-    return getattr(pytest.importorskip(f"test.{module}"), name)
+    return getattr(pytest.importorskip(f"test.{module}", reason="this Python comes without its tests"), name)
 
 
 def run(*bases: type, **attributes: object) -> None:
