@@ -21,4 +21,4 @@ class LabWithAddress(LabApp):
 
 
 if __name__ == "__main__":
-    LabWithAddress.launch_instance()
+    LabWithAddress.launch_instance()  # type: ignore[no-untyped-call]

@@ -132,13 +132,6 @@ def test_the_cache_hits_after_a_local_call_or_its_message_says_how(
         print(output)
         return output.partition("outcome: ")[2].splitlines()[0]
 
-    if package == "attr" and sys.version_info >= (3, 13):
-        # A known limit: a worker cannot identify a local function that was renamed after its import.
-        # attrs 26.1.0 renames its function `evolve` for each new class.
-        with pytest.raises(AssertionError, match="DeserializationError: .* has created `attr._make.evolve`"):
-            outcome(ignore="[]")
-        return
-
     first = outcome(ignore="[]")
     assert first != "null"
     assert first == '"hit"' or outcome(ignore=first) == '"hit"'
