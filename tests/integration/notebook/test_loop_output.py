@@ -152,6 +152,14 @@ def test_lines_on_both_streams_are_joined(notebook: Notebook) -> None:
     assert shown.order.count("stream") < 1000
 
 
+def test_a_live_burst_on_both_streams_is_joined(notebook: Notebook) -> None:
+    body = "for n in range(300):\n        print(n)\n        print(n, file=sys.stderr)\n    time.sleep(1)"
+    shown = run_loop(notebook, f"import sys\nfor i in range(1):\n    {body}")
+    lines = "".join(f"{n}\n" for n in range(300))
+    assert shown.text == {"stdout": lines, "stderr": lines}
+    assert shown.order.count("stream") < 300
+
+
 def test_a_warning_appears_once(notebook: Notebook) -> None:
     shown = run_loop(notebook, "for i in range(8):\n    warnings.warn('careful')\n    time.sleep(0.05)")
     assert shown.text["stderr"].count("UserWarning: careful") == 1

@@ -31,7 +31,7 @@ from rustray._console import cells, output
 from rustray._console.transcript import REPORT_S, STREAMS, Shown, join_streams
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._loops.kernel.output.reorder_buffer import MAX_WAITING_BYTES, Entry, Position, ReorderBuffer
-from rustray._loops.kernel.output.transcript import LoopTranscript, Pace, as_messages
+from rustray._loops.kernel.output.transcript import LoopTranscript, Pace, as_messages, with_few_switches
 from rustray._maps.records import Status
 from rustray._maps.state import MapState
 
@@ -58,7 +58,8 @@ class _CellWriter:
 
     def flush(self) -> None:
         if self._unwritten:
-            self._unwritten = deque(as_messages(join_streams(self._unwritten)))
+            join = join_streams if self._cell is None else with_few_switches
+            self._unwritten = deque(as_messages(join(self._unwritten)))
         if self._cell is None:
             shown = list(self._unwritten)
             self._unwritten.clear()

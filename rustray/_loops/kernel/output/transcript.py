@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import groupby
+
 from rustray._console.bars import BAR_SEPARATOR
-from rustray._console.transcript import STREAMS, UNENDED, OutputLimit, OutputSource, Shown, Transcript
+from rustray._console.transcript import (
+    STREAMS,
+    UNENDED,
+    OutputLimit,
+    OutputSource,
+    Shown,
+    Transcript,
+    join_streams,
+)
 
 MESSAGES_PER_S = 600
 BYTES_PER_S = 600_000
 """Jupyter's server drops output above 1,000 messages or 1 MB of printed text a second, measured over three seconds."""
+MOST_SWITCHES = 4
+"""Each switch between stdout and stderr costs a message."""
 MESSAGE_CHARS = 50_000
 
 
@@ -76,6 +89,17 @@ class LoopTranscript(Transcript):
         self._bars[stream, None] = step
         self._display_bars(stream, step.split(BAR_SEPARATOR), shown)
         return True
+
+
+def with_few_switches(shown: Iterable[tuple[str, str]]) -> Shown:
+    """Join the texts of each stream where a burst often switches between them, as ipykernel does for a plain loop."""
+    joined: Shown = []
+    for is_text, neighbours in groupby(join_streams(shown), key=lambda item: item[0] in STREAMS):
+        items = list(neighbours)
+        if is_text and len(items) > MOST_SWITCHES:
+            items.sort(key=lambda item: item[0] == "stderr")
+        joined += items
+    return join_streams(joined)
 
 
 def as_messages(shown: Shown) -> Shown:
