@@ -33,13 +33,13 @@ class BranchTable:
     def arcs(self, path: str, jumps: memoryview) -> set[Arc]:
         """Return the branches of a source file that any process has taken."""
         # These names are private. If a new coverage.py moves them, pytest must still be able to import this module.
-        from coverage.bytecode import BranchArcResolver, bytes_to_lines
+        from coverage.bytecode import BranchArcResolver, ByteToLine
         from coverage.parser import multiline_map_from_text
 
         first_lines = multiline_map_from_text(Path(path).read_text())
         arcs = set()
         for code in self._codes[path]:
-            resolver = BranchArcResolver(code, bytes_to_lines(code), first_lines)
+            resolver = BranchArcResolver(code, ByteToLine(code), first_lines)
             start = self.starts[code_key(code)]
             for position, destination in enumerate(jumps[start : start + len(code.co_code)]):
                 if not destination:
