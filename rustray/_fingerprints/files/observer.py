@@ -34,6 +34,8 @@ from rustray._fingerprints.files.unfinished import Folders, UnfinishedFiles
 
 QUICK_S = 0.05
 """A search for kept files that is faster than this follows each batch. Slower ones take at most 5 % of the time."""
+PROGRAM_BYTES = 1
+"""A program counts as this many unseen bytes, because its reads of data cannot be told from those of its own code."""
 _REPEATED = 200
 """A report repeats this many kept files from earlier reports, because the report of a task that is retried is lost."""
 _WRITE_SLACK = 64
@@ -99,8 +101,7 @@ class FileReport(NamedTuple):
         The files that the worker may have kept in memory for later elements.
     unseen_bytes, has_unseen_writes
         How many bytes the process has read, and whether it has written any, that the files from Python's `open` do not
-        explain. Then compiled code may have used other files. A program counts as one byte, because its reads of data
-        cannot be told from those of its own code.
+        explain. Then compiled code may have used other files. For a program, see `PROGRAM_BYTES`.
     worker
         The identity of the thread that has run the elements.
     imported
@@ -333,7 +334,7 @@ class BatchFiles:
         reads can keep a value out of the cache. Unseen writes decide whether a changed file is an output.
         """
         if any(files.has_program for files in elements):
-            return 1, True
+            return PROGRAM_BYTES, True
         counters = io_counters()
         if counters is None or self._counters is None:
             return 0, True

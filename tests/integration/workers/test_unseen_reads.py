@@ -40,10 +40,10 @@ def print_in_c(x):
     os.write(1, b"converged " * 200 + b"\\n")
     time.sleep(0.3)  # meanwhile, the worker reads this text from its log
 
-def read_in_c(x):
+def read_in_c(x, size=50_000):
     libc = ctypes.CDLL(None)
     file = libc.open(b"elbat"[::-1], os.O_RDONLY)
-    assert libc.read(file, ctypes.create_string_buffer(50_000), 50_000) == 50_000
+    assert libc.read(file, ctypes.create_string_buffer(size), size) == size
     libc.close(file)
 
 def read_in_c_thread(x):
@@ -113,3 +113,12 @@ def test_only_a_value_from_unknown_data_stays_out_of_the_cache(
     first = rustray.map(function, [0], cache=True, **options)
     assert (rustray.map(function, [0], cache=True, **options) == first) is is_cached
     assert is_cached or UNSEEN.format(option="depends_on") in progress.sentences(first._state)
+
+
+def test_a_small_table_that_gets_the_note_is_read_again() -> None:
+    Path("table").write_bytes(bytes(6000))
+    function = run(f"{FUNCTIONS}\ndef f(x):\n    read_in_c(x, 6000)\n    return os.urandom(8)")["f"]
+    rustray.map(function, [-1], cache=True)  # the first call in a worker imports modules
+    first = rustray.map(function, [0], cache=True)
+    assert UNSEEN.format(option="depends_on") in progress.sentences(first._state)
+    assert rustray.map(function, [0], cache=True) != first
