@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import ast
 import copy
-from collections.abc import Iterable, Iterator
+import functools
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
 
 from rustray._cells.variables.records import AssignedPart, Import
 
@@ -19,6 +21,15 @@ class TopLevelTransformer(ast.NodeTransformer):
         return node
 
     visit_AsyncFunctionDef = visit_ClassDef = visit_Lambda = visit_FunctionDef
+
+
+def once_per_block[**P, R](analyse: Callable[P, R]) -> Callable[P, R]:
+    """Remember the results of a function whose arguments are sequences, because each execution of a loop asks again.
+
+    Nodes compare by their identity. So neither they nor the result may change after the call.
+    """
+    remembered: Any = functools.lru_cache(maxsize=64)(analyse)
+    return functools.wraps(analyse)(lambda *sequences: remembered(*map(tuple, sequences)))
 
 
 def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:

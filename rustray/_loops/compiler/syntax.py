@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from rustray._base.text.hidden_names import LOCAL_PREFIX
-from rustray._cells.code.assigned_names import TopLevelTransformer, top_level
+from rustray._cells.code.assigned_names import TopLevelTransformer, once_per_block, top_level
 from rustray._cells.code.uses import magic_statements
 from rustray._loops.compiler import guesses
 
@@ -241,9 +241,10 @@ def _only_names_values(node: ast.AST) -> bool:
     return is_literal and all(map(_only_names_values, ast.iter_child_nodes(node)))
 
 
-def with_single_targets(statements: list[ast.stmt]) -> list[ast.stmt]:
+@once_per_block
+def with_single_targets(statements: Iterable[ast.stmt]) -> list[ast.stmt]:
     """Return a copy in which `a[i], b[i] = f(x)` is an assignment to temporaries, and then one to each target."""
-    tree = _TargetSplitter().visit(copy.deepcopy(ast.Module(statements, [])))
+    tree = _TargetSplitter().visit(copy.deepcopy(ast.Module(list(statements), [])))
     body: list[ast.stmt] = ast.fix_missing_locations(tree).body
     return body
 
