@@ -594,12 +594,12 @@ class Worker:
         self._lease_has_ended = False
         if not has_grown and self._postpones_collection():
             return
+        began = time.thread_time()
         has_removed = self._functions.remove_unused()
         if has_removed and self._interruption.current is None:  # a running task may be writing
             flush_files()
         if has_removed or has_grown:
             self._collected_at = peak_memory()
-            began = time.thread_time()
             gc.collect()
             return_free_memory()
             self._next_collection = time.monotonic() + (time.thread_time() - began) / COLLECT_SHARE
