@@ -132,7 +132,7 @@ ROWS = [
         ),
         {"SQLite": SQLITE},
         setup="values = range(size)",
-        reason="The head orders each commit, and the store takes a lock that also works on NFS.",
+        reason="The head orders each commit, and the store takes a lock that is designed for NFS.",
     ),
     Row(
         "durable_large",
