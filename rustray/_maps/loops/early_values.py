@@ -54,9 +54,11 @@ class EarlyValues:
         while self._pieces and self._pieces[0].last < self.written:
             self._bytes -= heapq.heappop(self._pieces).size
         limit = max(WAITING_BYTES, workers * batch_bytes)
-        if self._bytes <= limit or not self.is_writing or silent_s > ABSENT_S:
+        if self._bytes <= limit or not self.is_writing:
             return math.inf
-        if self._has_store and self._pieces[0].first > self.written:  # the kernel waits for an iteration
+        # The kernel has ended, or waits for an iteration. On an engine, the job ends with its kernel, so a silent
+        # kernel is only busy. More values would make it later still, until it holds them all.
+        if self._has_store and (silent_s > ABSENT_S or self._pieces[0].first > self.written):
             return math.inf
         # The kernel can write the waiting values only after all elements before them.
         return max(self._pieces).last
