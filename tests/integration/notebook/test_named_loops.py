@@ -72,6 +72,16 @@ def test_a_cell_has_one_card_and_one_entry(cell: Cell) -> None:
     assert rows == [[size, trial, size * 10 + trial] for size in range(12) for trial in range(3)]
 
 
+def test_a_worker_loads_the_body_once_for_all_executions(cell: Cell) -> None:
+    """Each other function would also be another scheduling class, which waits for leases of its own."""
+    value_of(
+        cell.notebook, "import sys\ndef work(size, trial): return os.getpid(), id(sys._getframe(1).f_code)"
+    )
+    assert not cell.run(NEST.format("range(6)")).error
+    later = set(cell.out[3:])  # the first compilation interns some names, which changes their pickle
+    assert len(later) == len({pid for pid, _code in later})
+
+
 def test_the_arguments_of_a_call_become_columns(cell: Cell) -> None:
     function = "def scan(size):\n    return [work(size, trial)[0] for trial in range(2)]\n"
     assert not cell.run(f"{function}low, high = scan(1), scan(2)").error
