@@ -196,6 +196,7 @@ class ElementFiles:
         stamp = self._paths.stamp(entry)
         if use is Use.READ:
             self.read_bytes += stamp.size
+        if use is Use.READ or (use is Use.PASSED and self.has_program and stamp.value != FOLDER):
             # Only its time shows that a program or `torch.save` has written a file. That time may be one tick early.
             is_untested = stamp.value != self._inputs.get((Use.STAT, path))
             earliest = min(self._began, self._program_at - FINE_TICK_S * is_untested)

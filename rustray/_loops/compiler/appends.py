@@ -15,6 +15,7 @@ from rustray._cells.code.uses import find_uses
 from rustray._fingerprints.files.element_files import is_among, is_of_user, short_path
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.codegen import PATH_NAME
+from rustray._loops.compiler.locate import Loop
 from rustray._loops.compiler.scope import BodyScope
 from rustray._loops.compiler.syntax import (
     called_name,
@@ -101,6 +102,10 @@ class Appends:
     def paths_in(self, *nodes: ast.AST) -> list[ast.expr]:
         paths = filter(None, map(self._path_in, calls_in(*nodes) if self.paths else ()))
         return [path for path in paths if ast.unparse(path) in self.paths]
+
+    def are_used_around(self, loop: Loop) -> bool:
+        """Return whether a line of an outer loop names one of the files."""
+        return len(self.paths_in(*loop.outer_loops[:1])) > len(self.paths_in(loop.statement))
 
     def names_file(self, line: ast.stmt) -> bool:
         """A line such as `path = folder / "rows.csv"` is ordered. In a worker, it would make the file an input."""

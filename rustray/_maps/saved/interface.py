@@ -45,6 +45,7 @@ class PlannedWrites(NamedTuple):
     files: dict[str, int] = {}
     has_database: bool = False
     has_appends: bool = False
+    shares_appends: bool = False
 
 
 NO_RUN = "There was no earlier failed or stopped run to resume."

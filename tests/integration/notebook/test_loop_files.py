@@ -93,6 +93,9 @@ ORDINARY = {
     ),
     "own rows from another line": 'meet(x)\npath = f"{x}.txt"\nopen(path, "a").close()\nos.remove(path)',
     "common input": 'meet(x)\nos.system("cat input.json > /dev/null")\ny = Path("input.json").read_text()',
+    "two programs": 'meet(x)\nos.system(f"cp input.json {x}.in")\nos.system(f"cat input.json {x}.in > {x}.out")',
+    "program with a folder": 'meet(x)\nos.makedirs("o", exist_ok=True)\nos.system(f"cp input.json o/{x}; test -d o")',
+    "program with a log": 'meet(x)\nos.system("date >> run.log")\nos.system("date >> run.log")',
     "scratch file of the worker": 'meet(x)\nnp.save(f"{os.getpid()}.npy", x)\ny = np.load(f"{os.getpid()}.npy")',
 }
 
@@ -161,6 +164,46 @@ for size in 0, 3, 6:
     run(notebook, f"x --name {name}", cell, bad=[7])
     assert run(notebook, f"x --name {name} --resume", cell).error == ""
     assert (tmp_path / "rows").read_text().split() == list("012345678")
+
+
+def test_a_resumed_outer_loop_never_reads_later_rows(notebook: Notebook, name: str, tmp_path: Path) -> None:
+    cell = """
+counts = []
+for size in 0, 3:
+    for x in range(size, size + 3):
+        y = simulate(x)
+        with open("rows", "a") as f:
+            print(x, file=f)
+    counts.append(len(np.loadtxt("rows")))
+counts"""
+    run(notebook, f"x --name {name}", cell, bad=[5])
+    assert "remove these rows first" in run(notebook, f"x --name {name} --resume", cell).error
+    (tmp_path / "rows").unlink()
+    assert run(notebook, f"x --name {name} --resume", cell).value == "[3, 6]"
+
+
+@pytest.mark.parametrize("removal", ['os.rename("work", f"done{size}")', 'shutil.rmtree("work")'])
+def test_each_execution_enters_a_folder_that_was_replaced(
+    notebook: Notebook, name: str, removal: str
+) -> None:
+    cell = f"""
+ys = []
+for size in range(4):
+    os.mkdir("work")
+    os.chdir("work")
+    Path("size").write_text(str(size))
+    for x in range(2):
+        ys.append(np.loadtxt("size", int).item())
+    os.chdir("..")
+    {removal}
+ys"""
+    assert run(notebook, "x", cell).value == "[0, 0, 1, 1, 2, 2, 3, 3]"
+
+
+def test_a_scratch_file_between_two_programs_is_refused(notebook: Notebook, name: str) -> None:
+    body = 'meet(x)\nsubprocess.run(["sh", "solve.sh", str(x)])\nsubprocess.run(["cp", "result", f"{x}.txt"])'
+    notebook.run("Path('solve.sh').write_text('echo $1 > result')")
+    assert "then used the file result" in notebook.run(f"%%remote --map\n{loop(body)}").text["stderr"]
 
 
 def test_an_error_below_the_loop_adds_no_row_twice(notebook: Notebook, name: str, tmp_path: Path) -> None:

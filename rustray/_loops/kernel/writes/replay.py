@@ -327,6 +327,7 @@ class Replay(RunWrites):
             files=file_lengths(space, self.plan.growing - self.start.new_variables),
             has_database=self.plan.has_database,
             has_appends=self.plan.has_appends,
+            shares_appends=self.plan.shares_appends,
         )
 
     def grown(self, space: Mapping[str, object]) -> list[str]:
