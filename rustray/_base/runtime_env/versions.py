@@ -88,10 +88,9 @@ def installed() -> dict[str, str]:
     return {PYTHON: ".".join(map(str, sys.version_info[:3])), **versions}
 
 
-def used() -> dict[str, str]:
-    """Return the part of `installed` that is in `PACKAGES`, or that the driver's global variables come from.
-
-    Local packages are left out, because their code is synced.
+def _packages_of_variables() -> set[str]:
+    """A thread calls this while cells run. It must drop the values before its next I/O, because a cell that sees a
+    further reference takes its variable for a shared one.
     """
     values = list(vars(sys.modules["__main__"]).values())
     # `vars` would load a lazy module.
@@ -101,7 +100,15 @@ def used() -> dict[str, str]:
     modules = {namespace.get("__name__", "") for namespace in namespaces}
     modules |= {str(value.__module__) for value in values if type(value) in (type, FunctionType)}
     modules |= {lazy.module for lazy in map(lazy_import_of, values) if lazy is not None}
-    tops = {name.partition(".")[0] for name in modules} - {"rustray", "IPython"}
+    return {name.partition(".")[0] for name in modules} - {"rustray", "IPython"}
+
+
+def used() -> dict[str, str]:
+    """Return the part of `installed` that is in `PACKAGES`, or that the driver's global variables come from.
+
+    Local packages are left out, because their code is synced.
+    """
+    tops = _packages_of_variables()
     names = {name for name, package in packages().items() if tops & modules_of(package)}
     names = {*names, *PACKAGES} - {name for name, package in packages().items() if is_local(package)}
     return {name: version for name, version in installed().items() if name in names}

@@ -41,3 +41,19 @@ def test_dask_refuses_a_task_of_another_build() -> None:
 
     with pytest.raises(VersionMismatchError, match="another build"):
         dask_worker.execute("the package of another program", b"", [])
+
+
+def test_the_comparison_holds_no_variable_while_it_reads_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A loop would take its sum for an older object, and would keep all values in memory until its end."""
+    variables = vars(sys.modules["__main__"])
+    monkeypatch.setitem(variables, "total", [])
+    alone = sys.getrefcount(variables["total"])
+    counts = set()
+
+    def packages() -> dict[str, object]:
+        counts.add(sys.getrefcount(variables["total"]))
+        return {}
+
+    monkeypatch.setattr("rustray._base.runtime_env.versions.packages", packages)
+    used()
+    assert counts == {alone}
