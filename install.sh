@@ -245,9 +245,9 @@ all_parts=(source notebook loops browser maps cluster libraries random soak slur
 paths_of() {
     case "$1" in
         source) say tests/{coverage,docs,editors} ;;
-        notebook) say tests/{end_to_end,integration/notebook,jupyter_server} tests/unit/{cells,cli,dashboard,magics} ;;
+        notebook) say tests/integration/notebook tests/unit/{cells,cli,magics} ;;
         loops) say tests/integration/notebook/test_{*loop*,calls,nest_runs,ordered_lines,refusals}.py tests/unit/loops ;;
-        browser) say tests/browser ;;
+        browser) say tests/{browser,jupyter_server,unit/dashboard} ;;
         maps) say tests/integration/maps tests/unit/{fingerprints,maps} ;;
         cluster) say tests ;;
         libraries)
