@@ -91,6 +91,8 @@ class Write(Enum):
     """It has only appended. A program may have done so too, and so may compiled code under a lock."""
     EDITED = auto()
     """It has written the file after it had read it. Compiled code may have read any file that it writes."""
+    EMPTIED = auto()
+    """The file was empty afterwards. It is a marker that each element touches, or a rival has just truncated it."""
     FILLED = auto()
     """It has found the file missing and made it, as for a download. Several workers may do so."""
 
@@ -266,10 +268,12 @@ class ElementFiles:
         for path in {*left, *self._outputs.copy(), *reused} - self._of_log_handlers - self._shared:
             is_read = path in self._read_back or (Use.READ, path) in self._inputs
             is_log = path.endswith(".log") and not is_read
-            # Each iteration may touch the same empty file.
-            is_empty = path in left and not (is_read or self._size(path))
-            if is_of_user(path) and not (is_log or is_empty or left.get(path) in (FOLDER, IGNORED)):
+            if not is_of_user(path) or is_log or left.get(path) in (FOLDER, IGNORED):
+                continue
+            if path not in left or is_read or self._size(path):
                 files[path] = self._write_of(path, is_changed=path in left, is_reused=path in reused)
+            elif not self._was_missing(path):  # another worker may have begun the same download
+                files[path] = Write.EMPTIED, None
         return FileWrites(files, self._tables.copy()) if files or self._tables else None
 
     def _write_of(self, path: str, *, is_changed: bool, is_reused: bool) -> tuple[Write, bytes | None]:

@@ -121,6 +121,8 @@ class SharedFiles:
         is_unexplained = all(known.write is Write.PRESUMED for known in (writer, *others))
         for other, other_index in others.items():
             both = {writer.write, other.write}
+            if both == {Write.EMPTIED}:
+                continue
             is_other_worker = other.worker != writer.worker
             # Only the user of a loop can say that no program reads the file.
             is_scratch = Write.READ_BACK in both or (Write.BEFORE_PROGRAM in both and self._unordered is None)

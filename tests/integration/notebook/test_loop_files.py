@@ -200,6 +200,28 @@ ys"""
     assert run(notebook, "x", cell).value == "[0, 0, 1, 1, 2, 2, 3, 3]"
 
 
+def test_a_write_counts_although_another_worker_has_just_emptied_its_file(
+    notebook: Notebook, name: str
+) -> None:
+    notebook.run("""
+def overwrite(x):
+    meet(x)
+    if x == 1:
+        Path("last").write_text("1")
+        Path(".written").touch()
+        while os.path.getsize("last"):
+            time.sleep(0.01)
+    else:
+        while not os.path.exists(".written"):
+            time.sleep(0.01)
+        with open("last", "w") as file:
+            time.sleep(1)
+            file.write("0")
+""")
+    cell = loop("overwrite(x)", inputs="range(2)")
+    assert "have written the file last" in notebook.run(f"%%remote --map\n{cell}").text["stderr"]
+
+
 def test_a_scratch_file_between_two_programs_is_refused(notebook: Notebook, name: str) -> None:
     body = 'meet(x)\nsubprocess.run(["sh", "solve.sh", str(x)])\nsubprocess.run(["cp", "result", f"{x}.txt"])'
     notebook.run("Path('solve.sh').write_text('echo $1 > result')")
