@@ -6,7 +6,7 @@ import ast
 import copy
 import functools
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, cast
 
 from rustray._cells.variables.records import AssignedPart, Import
 
@@ -29,7 +29,12 @@ def once_per_block[**P, R](analyse: Callable[P, R]) -> Callable[P, R]:
     Nodes compare by their identity. So neither they nor the result may change after the call.
     """
     remembered: Any = functools.lru_cache(maxsize=64)(analyse)
-    return functools.wraps(analyse)(lambda *sequences: remembered(*map(tuple, sequences)))
+
+    @functools.wraps(analyse)
+    def with_tuples(*sequences: Iterable[object]) -> object:
+        return remembered(*map(tuple, sequences))
+
+    return cast(Callable[P, R], with_tuples)
 
 
 def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
