@@ -30,8 +30,21 @@ c.DaskGateway.backend_class = "dask_gateway_server.backends.local.UnsafeLocalBac
 c.Proxy.address = "127.0.0.1:{port}"
 c.LocalBackend.clusters_directory = "{top}"
 c.LocalBackend.cluster_start_timeout = c.LocalBackend.worker_start_timeout = {seconds}
-c.ClusterConfig.scheduler_cmd = ["{python}", "-m", "distributed.cli.dask_scheduler"]
+c.ClusterConfig.scheduler_cmd = ["{python}", "-m", "distributed.cli.dask_scheduler", "--preload={top}/tls.py"]
 c.ClusterConfig.worker_cmd = ["{python}", "-m", "distributed.cli.dask_worker", "--host=127.0.0.1"]
+"""
+# Dask Gateway always uses TLS. Python leaves the error of a closed connection in OpenSSL's queue, where the scheduler's
+# next read of a healthy connection finds it. Seen with Python 3.14.8 and OpenSSL 3.6.5.
+# Source: https://github.com/python/cpython/issues/148594
+CLEAR_TLS_ERRORS = """
+import _ssl, ctypes, ssl
+clear_errors, plain_read = ctypes.CDLL(_ssl.__file__).ERR_clear_error, ssl.SSLSocket.read
+def read(*args):
+    try:
+        return plain_read(*args)
+    finally:
+        clear_errors()
+ssl.SSLSocket.read = read
 """
 # A worker of distributed 2026.8.0 can hang at its exit. The Slurm of the tests has no cgroups, so it can kill only the
 # main process of a job and its children. With `exec`, the worker is this process.
@@ -81,6 +94,7 @@ def dask_gateway(python: Python, workers: Python, tmp_path: Path) -> Iterator[Ba
     port = free_ports(1)[0]
     settings = tmp_path / "gateway.py"
     settings.write_text(GATEWAY.format(port=port, top=tmp_path, python=workers.program, seconds=START_S))
+    (tmp_path / "tls.py").write_text(CLEAR_TLS_ERRORS)
     log = tmp_path / "gateway.log"
     with running(python, ["dask_gateway_server", "--config", str(settings)], log):
         eventually(lambda: is_listening(port) and "server started" in log.read_text(), START_S)
