@@ -38,8 +38,8 @@ c.ClusterConfig.worker_cmd = ["{python}", "-m", "distributed.cli.dask_worker", "
 # Source: https://github.com/python/cpython/issues/148594
 CLEAR_TLS_ERRORS = """
 import _ssl, ctypes, ssl
-clear_errors, plain_read = ctypes.CDLL(_ssl.__file__).ERR_clear_error, ssl.SSLSocket.read
-def read(*args):
+clear_errors = ctypes.CDLL(_ssl.__file__).ERR_clear_error
+def read(*args, plain_read=ssl.SSLSocket.read):  # Dask runs this file twice
     try:
         return plain_read(*args)
     finally:
