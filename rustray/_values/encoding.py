@@ -28,9 +28,8 @@ from rustray.stable import stable_name
 if TYPE_CHECKING:
     from rustray._pickling.pickler import Series
 
-_LIVE = {bytes([len(name)]) + name.encode(): name for name in LIVE_VALUES}
+_LIVE = {name: re.compile(re.escape(bytes([len(name)]) + name.encode())) for name in LIVE_VALUES}
 """A pickle has the length of a name before the name. So a user's `_load_reference` is not taken for `_load_ref`."""
-_LIVE_PATTERN = re.compile(b"|".join(map(re.escape, _LIVE)))
 MAX_TEXT = 1000
 """A longer string is pickled as an `Item`, because only items count towards the size limits of chunks and batches."""
 MAX_PARTS = 100
@@ -282,14 +281,12 @@ def live_part(item: Item) -> str:
     Neither resume nor the cache can reuse such a value. This function searches the bytes of the pickle, because the
     owner does not know the refs inside a large result.
     """
-    if live := _LIVE_PATTERN.search(item.pickle):
-        return LIVE_VALUES[_LIVE[live[0]]]
-    return ""
+    return next((LIVE_VALUES[name] for name, pattern in _LIVE.items() if pattern.search(item.pickle)), "")
 
 
 def needs_cluster(item: Item) -> bool:
     """Return whether a value contains a ref or an actor handle."""
-    return any(_LIVE[found].startswith("_load") for found in _LIVE_PATTERN.findall(item.pickle))
+    return any(pattern.search(item.pickle) for name, pattern in _LIVE.items() if name.startswith("_load"))
 
 
 def items_text(items: Sequence[object]) -> str:

@@ -27,7 +27,9 @@ _VARIABLES = 9
 FILE_NAME = 10
 _FREE_VARIABLES = 16
 
-_NEEDS_UNPICKLER = re.compile(b"\x08CodeType|\x0d_MISSING_TYPE")
+# One pattern with `|` would take longer than the unpickling, and `in` cannot search a memoryview.
+_CODE = re.compile(b"\x08CodeType")
+_DATACLASS = re.compile(b"\x0d_MISSING_TYPE")
 _ONLY_IN_3_11 = frozenset({10, 70, 82, 84, 86, 88, 111, 112, 148, 160, 166})
 _ONLY_IN_3_12 = frozenset({4, 5, 26, 27, 55, 121, 127, 141, 143, 150})
 _CACHES_IN_3_11 = {25: 4, 93: 0, 106: 4, 107: 2, 116: 5, 123: 0, 171: 4}
@@ -108,6 +110,6 @@ class Unpickler(pickle.Unpickler):
 
 def loads(data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
     """Do the same as `pickle.loads`, for a pickle that may come from the disk."""
-    if _NEEDS_UNPICKLER.search(data):
+    if _CODE.search(data) or _DATACLASS.search(data):
         return Unpickler(BytesIO(data), buffers=buffers).load()
     return pickle.loads(data, buffers=buffers)
