@@ -244,7 +244,7 @@ all_parts=(source notebook loops browser maps cluster libraries random soak slur
 # Prints the tests of a part of `test all`. A test belongs to the part with the longest path, so `cluster` has all the rest.
 paths_of() {
     case "$1" in
-        source) say tests/{coverage,docs,editors} ;;
+        source) say tests/{coverage,docs,editors,integration/notebook/test_example_notebooks.py} ;;
         notebook) say tests/integration/notebook tests/unit/{cells,cli,magics} ;;
         loops) say tests/integration/notebook/test_{*loop*,calls,nest_runs,ordered_lines,refusals}.py tests/unit/loops ;;
         browser) say tests/{browser,jupyter_server,unit/dashboard} ;;
@@ -252,7 +252,7 @@ paths_of() {
         cluster) say tests ;;
         libraries)
             say tests/{differential,integration/programs} tests/unit/{integrations,pickling}
-            say tests/integration/notebook/test_{library_state,model_tutorials,opened_datasets}.py
+            say tests/integration/notebook/test_{everyday_notebooks,library_state,model_tutorials,opened_datasets}.py
             ;;
         random) ;;  # its tests have a mark instead
         soak) say tests/integration/notebook/test_soak.py ;;

@@ -151,7 +151,9 @@ CHANGES = "pass", "pass", "xs[1] += 1", "library[-1] = 0"
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("seeds", [range(9), pytest.param(range(9, 45), marks=pytest.mark.slow)], ids=str)
+@pytest.mark.parametrize(
+    "seeds", [range(9), pytest.param(range(9, 45), marks=[pytest.mark.slow, pytest.mark.random])], ids=str
+)
 def test_random_loops_run_again_on_the_same_worker(kernel: Notebook, seeds: range) -> None:
     setup = "".join(setup_and_start(0, with_tables=False)) + LIBRARY
     # A real worker gives each generator a stream, so its state would differ from plain Python.

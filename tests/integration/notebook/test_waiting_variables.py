@@ -322,12 +322,14 @@ def test_a_saved_cell_has_the_bytes_of_the_buffers_that_it_has_reused(notebook: 
 
 
 @pytest.mark.slow
+@pytest.mark.random
 def test_a_random_day_on_one_machine(notebook: Notebook) -> None:
     with contextlib.closing(Notebook()) as oracle:
         compare_day(notebook, oracle, seed=0, count=30)
 
 
 @pytest.mark.slow
+@pytest.mark.random
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_random_day_with_a_second_node(two_nodes: Notebook, seed: int) -> None:
