@@ -225,6 +225,7 @@ class Task:
     limit: ConcurrencyLimit | None = None
     observer: int = 0  # see `Call.observer`
     scope: FileScope | None = None
+    submitted: float = field(default_factory=lambda: clock.now())
     state: TaskState = QUEUED
     args: Plain | Value | None = None
     context: bytes = b""  # see `Call.context`
@@ -236,7 +237,6 @@ class Task:
     weight: int = 256  # approximate size of its message in bytes
     sent_to: Runner | None = None  # only in the state SENT
     bound: NodeNumber = NO_NODE  # the number of the node to which its large arguments are being copied
-    submitted: float = field(default_factory=lambda: clock.now())
     parent: tuple[int, int] | None = None
     """Lease and number of the task in this worker that submitted this one."""
     cancelled: bool = False  # whether the program has cancelled the task; a sent task may still finish

@@ -186,7 +186,7 @@ class Tasks:
             self._visit()
         if type(returns) is Streamed:
             self._prepare_stream(returns)
-        # The arguments have no names, because keywords would slow down each call.
+        # The arguments of `Task` and `Entry` have no names, because keywords would slow down each call.
         task = Task(
             number,
             target,
@@ -200,6 +200,7 @@ class Tasks:
             limit,
             template.observer or self.observer,
             template.scope,
+            clock.now(),
         )
         definitions: Collection[object] = ()
         if code is None and args and not kwargs and (size := plain_size(args)) >= 0:
@@ -214,13 +215,13 @@ class Tasks:
         if waits := task.deps or limit:
             task.state = WAITING
         if returns == 1:
-            entry = Entry(
-                self._link.id_prefix + (number << 16).to_bytes(10, "big"), owned=True, task=task, count=1
-            )
+            entry = Entry(self._link.id_prefix + (number << 16).to_bytes(10), True, task, 1)  # noqa: FBT003
+            entry.first_calls = first_calls(task)
+            entry.definitions = definitions
             task.entries = (entry,)
             result: object = ObjectRef(objects, entry)
         elif isinstance(returns, int):
-            result = self._add_results(task, returns) or None
+            result = self._add_results(task, returns, definitions) or None
         else:
             assert isinstance(returns, Streamed)
             stream = Stream(
@@ -234,10 +235,6 @@ class Tasks:
             )
             task.stream = stream
             result = stream.whole() if returns.gathered else ObjectRefGenerator(stream)
-        calls = first_calls(task)
-        for entry in task.entries:
-            entry.first_calls = calls
-            entry.definitions = definitions
         parent = self._running()
         if parent is not None and parent.number:
             task.parent = (parent.channel.lease, parent.number)
@@ -250,10 +247,14 @@ class Tasks:
             target.enqueue(task)
         return result
 
-    def _add_results(self, task: Task, count: int) -> list[ObjectRef]:
+    def _add_results(self, task: Task, count: int, definitions: Collection[object]) -> list[ObjectRef]:
         # In `submit`, these generators would cost each task the cells of a closure.
         oids = (ids.make_object_id(self._link.client, task.number, index) for index in range(count))
-        task.entries = tuple(Entry(oid, owned=True, task=task, count=1) for oid in oids)
+        calls = first_calls(task)
+        task.entries = tuple(
+            Entry(oid, owned=True, task=task, count=1, definitions=definitions, first_calls=calls)
+            for oid in oids
+        )
         return [ObjectRef(self._objects, entry) for entry in task.entries]
 
     def repeat(
