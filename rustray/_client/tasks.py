@@ -272,7 +272,7 @@ class Tasks:
                     f"The arguments of {name}() were freed. Repeat the call in your code, and start the debugger then."
                 )
             self._objects.pin(task.pins)
-        refs = self._add_results(task, task.returns)
+        refs = self._add_results(task, task.returns, definitions=())
         self.arguments.enqueue_when_ready(task)
         return refs[0]
 
