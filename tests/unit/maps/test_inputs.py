@@ -17,11 +17,17 @@ def test_a_grid_does_not_split_a_string() -> None:
 
 @pytest.mark.parametrize(
     "axes",
-    [[range(30)] * 6, [range(10**12)], [range(10**30)], [iter(range(3000)), list(range(3000))]],
-    ids=["many axes", "long axis", "beyond len", "iterator"],
+    [
+        [range(30)] * 6,
+        [range(10**12)],
+        [range(10**30)],
+        [iter(range(3000)), list(range(3000))],
+        [itertools.count()],
+    ],
+    ids=["many axes", "long axis", "beyond len", "iterator", "endless"],
 )
 def test_a_huge_grid_is_refused(axes: list[range]) -> None:
-    with pytest.raises(OptionError, match=r"points, but the limit is 5,000,000.*itertools.product"):
+    with pytest.raises(OptionError, match=r"more than 5,000,000 points.*itertools.product"):
         grid(**dict(zip("abcdef", axes, strict=False)))
 
 
