@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 
 import pytest
@@ -93,7 +94,7 @@ def test_a_named_loop_is_one_run_on_each_screen(lab: Lab, page: Page) -> None:
     expect(saved.filter(has_text="many")).to_have_text(["many120 of 120 done"])
     expect(saved.filter(has_text="night0")).to_have_count(1)
     sidebar.get_by_role("button", name="Show more").click()
-    expect(saved.filter(has_text="night")).to_have_count(60)
+    expect(saved.filter(has_text=re.compile("^night"))).to_have_count(60)
     expect(saved.filter(has_text="many")).to_have_count(1)
     for folder_of_run in lab.runs.folders():  # later tests expect their own runs in a short list
         folder_of_run.remove()

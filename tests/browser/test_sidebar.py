@@ -223,7 +223,7 @@ def test_sidebar_can_be_used_with_the_keyboard(lab: Lab, page: Page, cluster: Cl
     assert all(BUTTON_NAME.match(button) for button in buttons), buttons
     # The saved runs of earlier tests have buttons too.
     saved = sidebar.locator(".rr-Saved button")
-    eventually(lambda: sidebar.get_by_role("button").count() - saved.count() == 13)
+    eventually(lambda: sidebar.get_by_role("button").count() - saved.count() == 14)
     page.get_by_role("tab", name="Launcher").wait_for()
     # The launcher takes the focus once, after it was opened.
     expect(page.locator(".jp-Launcher :focus, .jp-Launcher:focus")).to_have_count(1)
