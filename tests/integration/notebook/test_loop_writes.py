@@ -257,6 +257,7 @@ def resumed_outcome(notebook: Notebook, name: str, seed: int, folder: Path) -> s
     return "equal after early writes" if "has written the first" in error else "equal"
 
 
+@pytest.mark.timeout(600)  # 25 loops, and several restarts of the kernel
 @pytest.mark.parametrize(
     "first", [0, *(pytest.param(n, marks=[pytest.mark.slow, pytest.mark.random]) for n in range(25, 500, 25))]
 )
