@@ -66,7 +66,7 @@ def test_start_connect_run_watch_scale_and_stop(lab: Lab, page: Page) -> None:
     shown = output_of(cell_with(page, "%%remote"))
     expect(shown.filter(has_text=re.compile("^42$"))).to_be_visible()  # not a process id that contains 42
     run_cell(cell_with(page, "pid_here"))
-    here = output_of(cell_with(page, "pid_here")).inner_text()
+    here = output_of(cell_with(page, "pid_here")).filter(has_text=re.compile(r"\d")).inner_text()
     expect(shown.filter(has_text="from process")).not_to_contain_text(re.compile(rf"\b{here.strip()}\b"))
 
     run_cell(cell_with(page, "def short"))
