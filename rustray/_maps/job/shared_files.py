@@ -163,7 +163,9 @@ class SharedFiles:
             if is_wrong:
                 self._refuse(
                     f"One iteration has written the file {path}, and another has used it too early or too late",
-                    "Write to other files than the loop reads. If an iteration needs the one before it, remove --map.",
+                    "Write to other files than the loop reads. If an iteration needs the one before it, remove --map. "
+                    "If another program changes the file, and no result depends on when it does, add "
+                    f"--unordered {shlex.quote(path)}",
                 )
 
     def _refuse(self, reason: str, remedy: str) -> None:

@@ -156,6 +156,15 @@ def refusal_of(*outcomes: tuple[int, Outcome], kind: MapKind = LOOP) -> str:
     return files.refusal
 
 
+def test_a_loop_can_say_that_another_program_makes_a_file() -> None:
+    look = "os.system('test -e flag')"
+    missing = 1, outcome_of(look, 1)
+    appeared = 0, outcome_of(f"{look}; other()", 0, other=lambda: contextvars.Context().run(write, "flag"))
+    refusal = refusal_of(missing, appeared)
+    assert "too early or too late" in refusal and "--unordered flag" in refusal
+    assert not refusal_of(missing, appeared, kind=LoopKind("for", unordered=("flag",)))
+
+
 def overlapping(first_half: str, second_half: str) -> list[tuple[int, Outcome]]:
     """Another element runs between the two halves of the first."""
     inner = []
