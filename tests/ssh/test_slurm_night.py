@@ -18,6 +18,7 @@ MOST_MIB = 400
 """Half of the values of a sum. About 250 MiB are usual, but that depends on the speed of the machine."""
 COUNT = 200
 # Programs count the calls and look for the night, so that resume does not compare these files.
+# The flag is hidden. Otherwise it would count as written by each program that runs when it appears.
 SETUP = """
 %load_ext rustray
 %rustray init ssh://login --on slurm --max 2
@@ -26,7 +27,7 @@ import numpy as np
 
 def simulate(number):
     if number >= {evening}:
-        os.system("until [ -e /mnt/{name}/night ]; do sleep 0.2; done")
+        os.system("until [ -e /mnt/{name}/.night ]; do sleep 0.2; done")
     time.sleep(0.4)
     os.system("echo >>/mnt/{name}/calls.log")
     return number / 7
@@ -95,7 +96,7 @@ def test_a_loop_runs_through_the_night(
     notebook.read(lambda message: bool(re.search(rf"\b{evening} (of \d+ )?done", str(message["content"]))))
     hosts("sleep", "laptop")
     try:
-        calls.with_name("night").touch()
+        calls.with_name(".night").touch()
         eventually(lambda: calls.stat().st_size == COUNT, timeout=NIGHT_S, pause=1)
         at_night = memory_mib(hosts)
         if restarts:
