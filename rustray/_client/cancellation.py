@@ -123,22 +123,22 @@ def finish_stop(stop: Stop, began: float) -> Stopped:
     If Ctrl-C interrupts this function, it can be called again. `began` is the time of the request to stop.
     """
     stop.interrupt()
-    if not _wait(lambda: not stop.left(), began + INTERRUPT_S):
+    if not wait_until(lambda: not stop.left(), began + INTERRUPT_S):
         stop.kill()
-        _wait(lambda: not stop.left(), began + INTERRUPT_S + KILL_S)
+        wait_until(lambda: not stop.left(), began + INTERRUPT_S + KILL_S)
     return stop.outcome()
 
 
 def finish_cell_stop(stop: Stop, has_code_ended: Callable[[], bool]) -> Stopped:
     """Do the same as `finish_stop` for the task of a cell. After the end of its code, its worker is never killed."""
     stop.interrupt()
-    _wait(lambda: has_code_ended() or not stop.left(), time.monotonic() + CELL_INTERRUPT_S)
+    wait_until(lambda: has_code_ended() or not stop.left(), time.monotonic() + CELL_INTERRUPT_S)
     if has_code_ended():
-        _wait(lambda: not stop.left(), math.inf)
+        wait_until(lambda: not stop.left(), math.inf)
     return finish_stop(stop, began=time.monotonic() - INTERRUPT_S)
 
 
-def _wait(done: Callable[[], bool], deadline: float) -> bool:
+def wait_until(done: Callable[[], bool], deadline: float) -> bool:
     while not done():
         if time.monotonic() > deadline:
             return False

@@ -16,8 +16,9 @@ import pytest
 import rustray
 from rustray import errors
 from rustray._client.session import current
+from rustray._client.tasks import Tasks
 from rustray._fingerprints.files.stamps import Paths
-from tests.support import Gate, eventually
+from tests.support import WAIT_S, Gate, eventually
 from tests.support.notes import notes_of
 from tests.support.streams import streams_of
 
@@ -63,6 +64,18 @@ def test_a_model_is_loaded_once_in_each_process_and_gets_groups() -> None:
     broken = rustray.per_worker(divmod, 1, 0)
     with pytest.raises(rustray.MapError, match="1 failed.*could not be set up"):
         rustray.map(lambda _x: broken(), range(50), errors="keep")
+
+
+def test_a_map_that_cannot_load_cancels_no_failing_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ray may crash if a task is cancelled just as it ends."""
+    cancelled = []
+    monkeypatch.setattr("rustray._maps.job.tasks.INTERRUPT_S", WAIT_S)
+    monkeypatch.setattr(Tasks, "cancel", lambda _self, task, **_options: cancelled.append(task))
+    for number in range(5):
+        broken = rustray.per_worker(divmod, number, 0)
+        with pytest.raises(rustray.MapError, match="could not be set up"):
+            rustray.map(lambda _x, broken=broken: broken(), range(50))
+    assert not cancelled
 
 
 def test_lines_name_their_inputs(capsys: pytest.CaptureFixture[str]) -> None:
