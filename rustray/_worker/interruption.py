@@ -107,6 +107,9 @@ class Interruption:
         if current is not None and current.is_packing and not self.stopping:
             return
         if self._on_ray and not (is_own or self.overdue):
+            if _is_entering_own_block(frame):
+                self.cancelled = current.number if current else None  # `tick` repeats the signal
+                return
             self.interrupted = current
             if current is not None:
                 current.is_cancelled = True
