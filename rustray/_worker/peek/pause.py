@@ -71,6 +71,10 @@ def _is_direct(frame: FrameType | None) -> bool:
     return frame is not None and is_own(frame) and not any(map(_is_library, stack_of(frame)))
 
 
+def _is_own_coroutine(frame: FrameType) -> bool:
+    return bool(frame.f_code.co_flags & inspect.CO_COROUTINE) and _is_direct(frame)
+
+
 def _stands_still(stack: list[FrameType]) -> bool:
     if any(map(_is_library, stack)):
         return False
@@ -164,6 +168,10 @@ class Pause:
         sys.settrace(self._trace)
 
     def _trace(self, frame: FrameType, event: str, _argument: object) -> Any:
+        if current is self and self._anchor is None and self._lines_due and _is_own_coroutine(frame):
+            self._plan(
+                stack_of(frame)
+            )  # the signal has come while the coroutine waited, so no stack showed it
         if current is self and self._is_place(frame, event):
             self.wait(frame)
         if current is None:

@@ -278,6 +278,28 @@ def test_an_actor_answers_while_it_is_idle_or_busy(gate: Gate, cls: type, method
     rustray.get(call)
 
 
+def test_a_peek_that_arrives_between_two_steps_of_a_coroutine_pauses_between_two_steps(gate: Gate) -> None:
+    @rustray.remote
+    class SlowPair:
+        left = right = 0
+
+        async def fit(self, gate: Gate) -> None:
+            begin(gate)
+            while not gate.path.exists():
+                self.left += 1
+                time.sleep(0.04)
+                self.right += 1
+                asyncio.get_running_loop().call_soon(time.sleep, 0.04)
+                await asyncio.sleep(0)
+
+    pair = SlowPair.remote()
+    call = pair.fit.remote(gate)
+    gate.wait_for_waiters()
+    assert [rustray.peek(pair, "self.left - self.right") for _ in range(15)] == [0] * 15
+    gate.open()
+    rustray.get(call)
+
+
 @pytest.mark.parametrize("threads", [1, 3])
 def test_an_actor_with_short_calls_pauses_between_them(threads: int) -> None:
     pair = rustray.remote(Pair).options(max_concurrency=threads).remote()
