@@ -224,7 +224,8 @@ def overwrite(x):
 
 def test_a_scratch_file_between_two_programs_is_refused(notebook: Notebook, name: str) -> None:
     body = 'meet(x)\nsubprocess.run(["sh", "solve.sh", str(x)])\nsubprocess.run(["cp", "result", f"{x}.txt"])'
-    notebook.run("Path('solve.sh').write_text('echo $1 > result')")
+    # A file that a rival has just truncated looks like a marker, and the loop is refused for its order instead.
+    notebook.run("Path('solve.sh').write_text('echo $1 > new$1 && mv new$1 result')")
     assert "then used the file result" in notebook.run(f"%%remote --map\n{loop(body)}").text["stderr"]
 
 
