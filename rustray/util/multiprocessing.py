@@ -89,7 +89,12 @@ class Pool(multiprocessing.pool.ThreadPool):
             wait_for_first_node(options)
             processes = capacity(ActorOptions.build(options))
         self._inqueue = calls = _Calls(processes)
-        multiprocessing.pool.Pool.__init__(self, processes, maxtasksperchild=maxtasksperchild)
+        # Nothing is forked. With another context, the base class's locks would start Python's resource tracker, for
+        # which a kernel waits at its end.
+        context = multiprocessing.get_context("fork")
+        multiprocessing.pool.Pool.__init__(
+            self, processes, maxtasksperchild=maxtasksperchild, context=context
+        )
         try:
             calls.workers = ActorWorkers(
                 options, processes, initializer, tuple(initargs or ()), maxtasksperchild

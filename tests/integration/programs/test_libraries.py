@@ -260,6 +260,13 @@ class TestPool:
             with pytest.raises(ValueError, match="no three"):
                 pool.map(fail_at_three, range(5))
 
+    def test_a_pool_creates_no_named_semaphore(self, monkeypatch):
+        tracked = []
+        monkeypatch.setattr("multiprocessing.resource_tracker.register", lambda *entry: tracked.append(entry))
+        with Pool(1) as pool:
+            assert pool.apply(abs, (-1,)) == 1
+        assert tracked == []
+
     def test_terminate_ends_running_calls(self, tmp_path):
         gate = Gate(tmp_path / "gate")
         with Pool(1) as pool:
@@ -271,6 +278,7 @@ class TestPool:
         for _ in range(3):
             with Pool(1) as pool:
                 pool.apply_async(gate.wait)
+        eventually(lambda: rustray.available_resources()["CPU"] == rustray.cluster_resources()["CPU"])
 
     def test_calls_share_the_global_variables_of_their_process(self):
         names = {"__name__": "__main__"}  # functions of a program are pickled with their global variables
