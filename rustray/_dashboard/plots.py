@@ -5,6 +5,7 @@ The page sets the colour of texts, because only the page knows whether it is lig
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal
@@ -378,6 +379,7 @@ def figures(panel: str, table: PanelTable) -> dict[str, LayoutDOM]:
     return {}  # it has only text
 
 
+@functools.cache  # Bokeh needs seconds for the plots of all panels
 def _empty_figures(panel: str) -> dict[str, object]:
     return {key: json_item(layout) for key, layout in figures(panel, empty_table(panel)).items()}
 
