@@ -329,6 +329,7 @@ def test_the_outputs_of_a_group_are_needed() -> None:
     f = run("from pathlib import Path\ndef f(xs): return [Path(str(x)).write_text('1') for x in xs]")["f"]
     for _ in range(2):
         rustray.map(f, range(4), batch_size=2, cache=True)
+        assert Path("3").read_text() == "1"
         os.remove("3")
 
 

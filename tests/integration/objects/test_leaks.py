@@ -42,7 +42,7 @@ def use(*args, **_kwargs):
 
 
 def test_small_results():
-    rustray.get([small.remote(n) for n in range(N)])
+    assert rustray.get([small.remote(n) for n in range(N)]) == list(range(N))
 
 
 def test_results_that_are_never_read():
@@ -50,7 +50,7 @@ def test_results_that_are_never_read():
         small.remote(n)
         if n % 10 == 0:
             big.remote()
-    rustray.get(small.remote())
+    assert rustray.get(small.remote()) is None
 
 
 def test_big_results():
@@ -104,7 +104,7 @@ def test_refs_in_arguments():
     refs = [
         look.remote({"inner": [held, rustray.put(n), small.remote(n), big.remote()]}) for n in range(N // 10)
     ]
-    rustray.get(refs)
+    assert rustray.get(refs) == [2 * BIG + 2] * (N // 10)
 
 
 def test_refs_in_results():
@@ -141,7 +141,7 @@ def test_nested_tasks():
     def parent(n):
         return sum(rustray.get([small.remote(i) for i in range(n)])) + len(rustray.get(big.remote()))
 
-    rustray.get([parent.remote(10) for _ in range(N // 20)])
+    assert rustray.get([parent.remote(10) for _ in range(N // 20)]) == [45 + BIG] * (N // 20)
 
 
 def test_streams():
@@ -150,8 +150,8 @@ def test_streams():
         for number in range(n):
             yield np.ones(BIG) if number % 10 == 0 else [rustray.put(number)]
 
-    for ref in stream.remote(N // 2):
-        rustray.get(ref)
+    lengths = [len(rustray.get(ref)) for ref in stream.remote(N // 2)]
+    assert lengths == [BIG, *[1] * 9] * (N // 20)
     unfinished = stream.remote(N // 10)
     rustray.get(next(unfinished))
     del unfinished
@@ -193,11 +193,11 @@ def test_cancelled_tasks():
     for number, ref in enumerate(refs):
         if number % 2:
             rustray.cancel(ref)
-    for ref in refs:
+    for number, ref in enumerate(refs):
         try:
-            rustray.get(ref)
-        except RustRayError:
-            pass  # the task was cancelled before its end
+            assert rustray.get(ref)[0].size == BIG
+        except TaskCancelledError:
+            assert number % 2
 
 
 def test_killed_workers():

@@ -207,7 +207,7 @@ def test_a_cancelled_task_does_not_take_the_next_line_of_the_terminal(tmp_path):
             (tmp_path / "stop").touch()
         elif prompt == "second? ":
             os.write(terminal, b"answer\n")
-    os.waitpid(pid, 0)
+    assert os.waitpid(pid, 0) == (pid, 0)
 
 
 DEBUGGER = """

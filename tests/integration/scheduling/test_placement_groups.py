@@ -137,7 +137,9 @@ class TestOnOneNode:
         group = placement_group([{"CPU": 1}])
         rustray.get(group.ready())
         others = [hold.remote(never) for _ in range(9)]
-        rustray.get(current_group.options(scheduling_strategy=IN(group)).remote(), timeout=WAIT_S)
+        inside = current_group.options(scheduling_strategy=IN(group)).remote()
+        assert rustray.get(inside, timeout=WAIT_S) == group.id.hex()
+        assert rustray.wait(others, timeout=0)[0] == []
         for other in others:
             rustray.cancel(other, force=True)
 

@@ -119,6 +119,7 @@ class TestCancel:
         never.wait_for_waiters()
         rustray.cancel(ref)
         self.check_cancelled(ref)
+        eventually(lambda: rustray.available_resources().get("CPU") == CPUS)  # the nested task had one
 
     def test_cancel_a_task_that_waits_in_get(self, tmp_path, never):
         slow = hold.remote(never)

@@ -96,4 +96,8 @@ def test_returned_variables_contain_their_figures() -> None:
     space = {"lines": {"a": line}}
     bundle = pickles.Writer(space).bundle(["lines"], allows_gpu=False)
     given: Any = pickles.load(bundle, {}, None, {})["lines"]
-    given["a"].get_xdata()[0] = 7
+    copy = given["a"]
+    assert copy is not line and isinstance(copy.figure, Figure) and copy.figure is not line.figure
+    assert list(copy.figure.axes[0].lines) == [copy] and list(copy.get_ydata()) == [0, 1, 2]
+    copy.get_xdata()[0] = 7  # its arrays are writable
+    assert list(copy.get_xdata()) == [7, 1, 2]

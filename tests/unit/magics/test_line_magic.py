@@ -267,7 +267,10 @@ def test_the_extension_is_unloaded_and_loaded_again() -> None:
 
 def test_imports_work_after_a_reload() -> None:
     """`%reload_ext rustray` reloads the package."""
-    run_program("import importlib, rustray\nimportlib.reload(rustray)\nimport colorsys")
+    program = (
+        "import importlib, rustray\nimportlib.reload(rustray)\nimport colorsys\nprint(colorsys.__name__)"
+    )
+    assert run_program(program) == "colorsys\n"
 
 
 def test_logs_are_shown_line_by_line() -> None:

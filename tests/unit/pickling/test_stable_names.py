@@ -63,8 +63,9 @@ def test_everyday_values() -> None:
 
 def test_a_new_process_finds_the_names() -> None:
     data = serialize_code(everyday_values(), "values").pickle
-    program = "import pickle, sys; pickle.load(sys.stdin.buffer)"
-    subprocess.run([sys.executable, "-c", program], input=data, check=True)
+    program = "import pickle, sys; print(*(type(value).__name__ for value in pickle.load(sys.stdin.buffer)))"
+    loaded = subprocess.run([sys.executable, "-c", program], input=data, check=True, stdout=subprocess.PIPE)
+    assert loaded.stdout.decode().split() == [type(value).__name__ for value in everyday_values()]
 
 
 def test_the_names_of_writable_memory_maps_in_saved_runs() -> None:

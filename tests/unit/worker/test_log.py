@@ -24,7 +24,11 @@ def test_only_text_of_others_is_read(tmp_path: Path) -> None:
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs a device that is always full")
 def test_task_does_not_fail_if_the_disk_is_full() -> None:
     fd = os.open("/dev/full", os.O_WRONLY)
-    WorkerLog(fd).write("lost text\n")
+    with pytest.raises(OSError, match="No space"):
+        os.write(fd, b"text")
+    log = WorkerLog(fd)
+    log.write("lost text\n")
+    assert log.read_new() == ""
     os.close(fd)
 
 

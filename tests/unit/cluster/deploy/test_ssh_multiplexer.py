@@ -120,8 +120,10 @@ def test_foreign_text_ends_the_link_and_all_streams() -> None:
 
 def test_a_silent_link_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        ours, _silent = await pair()
+        ours, (silent_reader, _silent_writer) = await pair()
         await Multiplexer(ours, asyncio.open_connection, 1).run()
+        await silent_reader.read()  # the heartbeats
+        assert silent_reader.at_eof()
 
     monkeypatch.setattr(multiplexer, "SILENCE_S", 0.01)
     asyncio.run(main())
