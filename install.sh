@@ -5,6 +5,7 @@
 #   ./install.sh demo       install what notebooks/quickstart.ipynb needs, then run it with a new cluster
 #   ./install.sh docs       build the documentation site, and serve it on this machine
 #   ./install.sh test       run the unit tests, short simulations, and an end-to-end test of each promise of the README
+#   ./install.sh test changed [COMMIT]   check the source, and run the quick tests of the files that differ from main
 #   ./install.sh test more  run the other tests that are not marked as slow, and check the source and the documentation
 #   ./install.sh test all   run everything, also with other libraries and with real Ray, Dask and Slurm clusters
 #   ./install.sh test all PART...   run only some parts of it: see CONTRIBUTING.md
@@ -185,6 +186,9 @@ as_root() { if [ "$(id -u)" -eq 0 ]; then DEBIAN_FRONTEND=noninteractive "$@"; e
 # then wait forever with --dist loadfile (pytest-xdist issue 1378).
 in_parallel=(-n 4 --dist loadfile --max-worker-restart=0)
 
+# The exit status of pytest if its marks leave no test.
+no_tests=5
+
 # `test` runs these folders, and `test more` runs all others.
 first_folders=(tests/end_to_end tests/unit)
 
@@ -239,47 +243,42 @@ run_tests() {
     return "$failed"
 }
 
+install_for_quick_tests() {
+    install jupyter,examples test-more lint docs
+    add_old_versions bokeh
+    add_chromium
+    add_shellcheck
+}
+
+# test_changed [COMMIT]: checks the source, and runs the quick tests that belong to the changes since this commit.
+test_changed() {
+    local listed paths
+    listed=$(paths_of changed "$@")
+    if [ -z "$listed" ]; then
+        say "No test belongs to the changed files, so only the source and the documentation are checked."
+        check_source
+        return
+    fi
+    read -ra paths <<<"$listed"
+    say "These tests belong to the changed files: $listed"
+    run_tests -m "not slow" "${paths[@]}" || [ $? -eq "$no_tests" ]
+}
+
 all_parts=(source notebook loops browser maps cluster libraries random soak slurm engines ssh)
 
-# Prints the tests of a part of `test all`. A test belongs to the part with the longest path, so `cluster` has all the rest.
-paths_of() {
-    case "$1" in
-        source) say tests/{coverage,docs,editors,integration/notebook/test_example_notebooks.py} ;;
-        notebook) say tests/integration/notebook tests/unit/{cells,cli,magics} ;;
-        loops) say tests/integration/notebook/test_{*loop*,calls,nest_runs,ordered_lines,refusals}.py tests/unit/loops ;;
-        browser) say tests/{browser,jupyter_server,unit/dashboard} ;;
-        maps) say tests/integration/maps tests/unit/{fingerprints,maps} ;;
-        cluster) say tests ;;
-        libraries)
-            say tests/{differential,integration/programs} tests/unit/{integrations,pickling}
-            say tests/integration/notebook/test_{everyday_notebooks,library_state,model_tutorials,opened_datasets}.py
-            ;;
-        random) ;;  # its tests have a mark instead
-        soak) say tests/integration/notebook/test_soak.py ;;
-        slurm) say tests/launchers ;;
-        engines) say tests/engines ;;
-        ssh) say tests/ssh ;;
-        *) return 1 ;;
-    esac
-}
+# Prints the paths of a part of `test all`, or of `changed`. tests/parts.py has the rules.
+paths_of() { "$venv/bin/python" -m tests.parts "$@"; }
 
 # pytest_of PART ARGUMENTS: runs pytest on the tests of a part.
 pytest_of() {
-    local own part path selection=()
-    for own in $(paths_of "$1"); do
-        selection+=("$own")
-        for part in "${all_parts[@]}"; do
-            for path in $(paths_of "$part"); do
-                if [[ $path == "$own"/* ]]; then selection+=("--ignore=$path"); fi
-            done
-        done
-    done
-    "$venv/bin/python" -m pytest --need-packages --durations=10 "${@:2}" "${selection[@]}"
+    local paths
+    read -ra paths <<<"$(paths_of "$1")"
+    "$venv/bin/python" -m pytest --need-packages --durations=10 "${@:2}" "${paths[@]}"
 }
 
 # Runs the tests of a part in parallel, and then its tests that need a whole core.
 pytest_in_parallel() {
-    local failed=0 no_tests=5
+    local failed=0
     pytest_of "$1" "${in_parallel[@]}" -m "not serial and not random" -o faulthandler_timeout=3660 || failed=1
     pytest_of "$1" -m serial || [ $? -eq "$no_tests" ] || failed=1
     return "$failed"
@@ -346,21 +345,22 @@ case "$*" in
         say "With the installation, these tests take about 6 minutes on two cores."
         install jupyter test
         add_chromium
-        # Each process of pytest collects all tests again. For these short tests, more than two would not pay off.
-        "$venv/bin/python" -m pytest "${in_parallel[@]}" -n 2 -m "not slow" "${first_folders[@]}"
+        # Each process of pytest collects all tests again. For these short tests, more than three would not pay off.
+        "$venv/bin/python" -m pytest "${in_parallel[@]}" -n 3 -m "not slow" "${first_folders[@]}"
         ;;
     "test more")
-        install jupyter,examples test-more lint docs
-        add_old_versions bokeh
-        add_chromium
-        add_shellcheck
+        install_for_quick_tests
         run_tests -m "not slow" "${first_folders[@]/#/--ignore=}"
+        ;;
+    "test changed" | "test changed "*)
+        install_for_quick_tests
+        test_changed "${@:3}"
         ;;
     "test all" | "test all "*)
         chosen=("${all_parts[@]}")
         if [ $# -gt 2 ]; then chosen=("${@:3}"); fi
         for part in "${chosen[@]}"; do
-            paths_of "$part" >/dev/null || die "there is no part '$part'. The parts are: ${all_parts[*]}"
+            [[ " ${all_parts[*]} " == *" $part "* ]] || die "there is no part '$part'. The parts are: ${all_parts[*]}"
         done
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
@@ -376,6 +376,6 @@ case "$*" in
         run_parts "${chosen[@]}"
         ;;
     *)
-        die "usage: ./install.sh [demo|docs|test|test more|test all [PART...]]"
+        die "usage: ./install.sh [demo|docs|test|test changed [COMMIT]|test more|test all [PART...]]"
         ;;
 esac
