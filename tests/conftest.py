@@ -65,6 +65,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.add_cleanup(use_own_ports().close)
     # A worker repeats the import that has first loaded a module. That would be the import of the browser's helpers.
     importlib.import_module("tests.support")
+    config.pluginmanager.import_plugin("tests.support.other_test_modules")
 
 
 def folder_until_exit(prefix: str) -> str:

@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from rustray._pickling import modules
-from rustray._pickling.local_modules import baseline
 from tests.support.clocks import ManualClock
 
 
@@ -40,21 +38,3 @@ def runtime_folder(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="rr-") as folder:
         monkeypatch.setenv("RUSTRAY_RUNTIME_DIR", folder)
         yield Path(folder)
-
-
-@pytest.fixture(scope="module")
-def without_other_test_files(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Hide the other test files, as if this file ran alone. This is for files that import many local modules.
-
-    For RustRay, each collected test file is a local module too. So each import would compare hundreds of them.
-    """
-    test_files = {name for name in sys.modules.copy() if name.startswith("tests.") and ".test_" in name}
-    nodes = baseline.nodes.copy()
-    with pytest.MonkeyPatch.context() as patch:
-        for name in test_files - {request.module.__name__}:
-            patch.delitem(sys.modules, name)
-            patch.delitem(modules.recorded, name, raising=False)
-        baseline.prune()
-        yield
-    baseline.nodes.update(nodes | baseline.nodes)
-    baseline.prune()

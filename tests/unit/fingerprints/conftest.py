@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from rustray._pickling.local_modules import baseline
 from tests.unit.fingerprints.programs import forget_modules
 
 
@@ -21,10 +20,3 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "data"))
     yield folder
     forget_modules(str(folder))
-
-
-@pytest.fixture(scope="module", autouse=True)
-def clean_baseline() -> Iterator[None]:
-    """Remove the objects of the forgotten modules. This would take too long after each test."""
-    yield
-    baseline.prune()

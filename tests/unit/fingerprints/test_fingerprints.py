@@ -22,8 +22,6 @@ from rustray._fingerprints.values.comparison import SHARING, compare_variables, 
 from rustray._fingerprints.values.fingerprints import Fingerprint, Subject
 from tests.unit.fingerprints.programs import describe, digest_of, rich, version, write
 
-pytestmark = pytest.mark.usefixtures("without_other_test_files")
-
 OPTIONS = TaskOptions()
 F = "def f(x): return x\n"
 

@@ -21,8 +21,6 @@ from rustray._fingerprints.values.ignoring import changes_to_itself, check_names
 from rustray.errors import OptionError
 from tests.unit.fingerprints.programs import describe, version, write
 
-pytestmark = pytest.mark.usefixtures("without_other_test_files")
-
 IMPORTS = "import argparse, collections, dataclasses, decimal, functools, os, random, numpy\n"
 LAB = """
 import config

@@ -23,8 +23,6 @@ from rustray.errors import SerializationError
 from tests.support import local_modules
 from tests.support.local_modules import Load
 
-pytestmark = pytest.mark.usefixtures("without_other_test_files")
-
 folder = local_modules.folder
 load = local_modules.load
 
