@@ -36,6 +36,12 @@ RAY_SETTINGS = {
     # Otherwise gRPC starts threads between the fork and the exec of that server, which crash it (Ray's issue 63202).
     "GRPC_ENABLE_FORK_SUPPORT": "0",
 }
+LOCAL_DASK = {
+    "host": "127.0.0.1",
+    "dashboard_address": "127.0.0.1:0",
+    "scheduler_kwargs": {"dashboard": False},
+}
+"""Options of a local Dask cluster that listens only on the loopback interface."""
 
 
 def pytest_ignore_collect(config: pytest.Config) -> bool | None:

@@ -17,10 +17,10 @@ import pytest
 
 import rustray
 from rustray.errors import ClusterStartError, SessionError
+from tests.engines.conftest import LOCAL_DASK
 from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 distributed = pytest.importorskip("distributed")
-LOCAL = {"host": "127.0.0.1", "dashboard_address": "127.0.0.1:0", "scheduler_kwargs": {"dashboard": False}}
 
 
 @pytest.fixture(scope="module")
@@ -29,13 +29,13 @@ def cluster() -> Iterator[Any]:
     # Seen with Python 3.14.8 and OpenSSL 3.6.5. Source: https://github.com/python/cpython/issues/148594
     has_reliable_tls = ssl.OPENSSL_VERSION_INFO < (3, 4)
     options = {"n_workers": 1, "threads_per_worker": 2, "resources": {"GPU": 1}}
-    with distributed.LocalCluster(security=has_reliable_tls or None, **options, **LOCAL) as started:
+    with distributed.LocalCluster(security=has_reliable_tls or None, **options, **LOCAL_DASK) as started:
         yield started
 
 
 @pytest.fixture
 def tls_cluster() -> Iterator[Any]:
-    with distributed.LocalCluster(n_workers=1, threads_per_worker=2, security=True, **LOCAL) as started:
+    with distributed.LocalCluster(n_workers=1, threads_per_worker=2, security=True, **LOCAL_DASK) as started:
         yield started
 
 
@@ -100,7 +100,7 @@ def test_a_closed_client_ends_the_session(cluster: Any) -> None:
 @pytest.mark.filterwarnings("ignore:Couldn't detect a suitable IP address")  # on a machine without a network
 @pytest.mark.parametrize("protocol", ["inproc", "tcp"])
 def test_workers_in_this_process_are_refused(protocol: str) -> None:
-    options = LOCAL | {"host": "127.0.0.1" if protocol == "tcp" else None}
+    options = LOCAL_DASK | {"host": "127.0.0.1" if protocol == "tcp" else None}
     with distributed.LocalCluster(processes=False, protocol=protocol, **options) as threads:
         with pytest.raises(ClusterStartError, match="processes=True"):
             rustray.init(threads)
@@ -195,7 +195,7 @@ def test_a_closing_worker_keeps_its_patches(tmp_path: Path) -> None:
             (tmp_path / "is_same").write_text(str(os.lstat is before))
 
     with (
-        distributed.LocalCluster(n_workers=1, threads_per_worker=1, **LOCAL) as cluster,
+        distributed.LocalCluster(n_workers=1, threads_per_worker=1, **LOCAL_DASK) as cluster,
         distributed.Client(cluster) as client,
         rustray.init(client),
     ):

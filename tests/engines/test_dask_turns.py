@@ -22,8 +22,10 @@ import rustray.util.joblib  # registers the backend
 from rustray._pickling.local_modules import turns
 from rustray.errors import RuntimeEnvSetupError
 from rustray.util.queue import Queue
-from tests.engines.test_dask_clusters import LOCAL, distributed
+from tests.engines.conftest import LOCAL_DASK
 from tests.support import WAIT_S, Gate, eventually
+
+distributed = pytest.importorskip("distributed")
 
 Setter = Callable[[str], None]
 Reader = Callable[[], str]
@@ -31,7 +33,7 @@ Reader = Callable[[], str]
 
 @pytest.fixture(scope="module")
 def client() -> Iterator[Any]:
-    with distributed.Client(n_workers=1, threads_per_worker=3, **LOCAL) as started:
+    with distributed.Client(n_workers=1, threads_per_worker=3, **LOCAL_DASK) as started:
         yield started
 
 

@@ -13,7 +13,6 @@ import pytest
 import rustray
 from rustray._cluster.deploy import registry
 from tests.support import eventually
-from tests.support.ssh_server import notebook_on, ssh_server
 
 if TYPE_CHECKING:
     from tests.support.notebook import Notebook
@@ -35,18 +34,9 @@ def runtime_folder(
 
 
 @pytest.fixture(scope="module")
-def notebook(request: pytest.FixtureRequest) -> Iterator[Notebook]:
-    """A kernel with a cluster of 4 CPUs. The mark `also_over_ssh` also puts the cluster behind a gateway."""
-    from tests.support.notebook import OPEN, PATIENT, Notebook
+def notebook() -> Iterator[Notebook]:
+    """A kernel with a cluster of 4 CPUs."""
+    from tests.support.notebook import open_notebook
 
-    if getattr(request, "param", "") == "ssh":
-        with ssh_server() as server, notebook_on(server) as opened:
-            yield opened
-        return
-    opened = Notebook()
-    try:
-        assert "4 CPUs" in opened.run(OPEN).text["stdout"]
-        assert not opened.run(PATIENT).error
+    with open_notebook() as opened:
         yield opened
-    finally:
-        opened.close()

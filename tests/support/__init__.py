@@ -28,12 +28,16 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def eventually[T](condition: Callable[[], T], timeout: float = WAIT_S, pause: float = 0.02) -> T:
-    """Call `condition` until its result is true, and return this result. Fail after `timeout` seconds."""
-    deadline = time.perf_counter() + timeout  # this limit is real time, also with the jumping clock
+    """Call `condition` until its result is true, and return this result. Fail after `timeout` seconds.
+
+    The pause grows during a long wait, because many conditions cost CPU time that the awaited work needs.
+    """
+    start = time.perf_counter()  # this is real time, also with the jumping clock
     while not (result := condition()):
-        if time.perf_counter() > deadline:
+        waited = time.perf_counter() - start
+        if waited > timeout:
             raise AssertionError(f"the condition is still {result!r} after {timeout} s")
-        time.sleep(pause)
+        time.sleep(min(pause + waited / 20, 10 * pause))
     return result
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import ast
+import contextlib
 import os
 import re
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -17,11 +19,14 @@ from tests.support import ROOT, Gate, eventually
 
 CELL_S = 90.0
 """Timeout for a cell."""
-OPEN = (
-    "%load_ext rustray\nimport rustray, time\nfrom pathlib import Path\nfrom tests.support import Gate, tick\n"
-    "%rustray init --num-cpus 4"
-)
+IMPORTS = "import rustray, time\nfrom pathlib import Path\nfrom tests.support import Gate, tick"
+OPEN = f"%load_ext rustray\n{IMPORTS}\n%rustray init --num-cpus 4"
 """The first cell of most test notebooks."""
+RESET = "%reset -f\nIn[:-1] = [''] * (len(In) - 1)\n__import__('gc').freeze()"
+"""Removes all variables and the history, which RustRay would read again after each reset. Without `freeze`, each later
+reset would search all imported libraries for garbage."""
+QUICK_EXIT = "--IPKernelApp.exec_lines=__import__('atexit').register(__import__('gc').freeze)"
+"""Spares a kernel the last searches for garbage."""
 PATIENT = "from tests.support import patient_kernel\npatient_kernel.raise_limits()"
 """A cell for notebooks that stop cells or complete names."""
 STOPPED = re.compile(r": 1 task stopped \(1 (interrupted|killed)\)")
@@ -89,7 +94,9 @@ class Notebook:
         )
         self.manager.shutdown_wait_time = CELL_S  # a kernel that is killed earlier looks like a crash
         self.manager.start_kernel(
-            extra_arguments=["--log-level=ERROR"], cwd=str(ROOT), env={**os.environ, **environment}
+            extra_arguments=["--log-level=ERROR", QUICK_EXIT],
+            cwd=str(ROOT),
+            env={**os.environ, **environment},
         )
         self._connect()
 
@@ -144,7 +151,7 @@ class Notebook:
 
     def wait_until(self, condition: Callable[[], object]) -> None:
         """Run short cells until the condition is true. The kernel's messages are read only while a cell runs."""
-        eventually(lambda: (self.run("1"), condition())[1])
+        eventually(lambda: (self.run("1"), condition())[1], pause=0.1)
 
     def announce_page(self, dashboard: Shown, **message: object) -> None:
         """Send a message to the widget in this output, as its page does."""
@@ -204,6 +211,27 @@ class Notebook:
                 shown.page += f"[{shown.value}]"
         elif message["msg_type"] == "error":
             shown.kind, shown.error = content["ename"], COLOUR.sub("", "\n".join(content["traceback"]))
+
+
+def opening(cpus: int) -> str:
+    """Return the cell `OPEN` for another number of CPUs."""
+    return OPEN.replace("--num-cpus 4", f"--num-cpus {cpus}")
+
+
+@contextlib.contextmanager
+def open_notebook(cpus: int = 4) -> Iterator[Notebook]:
+    """Return a notebook as after the cells `OPEN` and `PATIENT`."""
+    with contextlib.closing(Notebook()) as notebook:
+        assert f"{cpus} CPUs" in notebook.run(opening(cpus)).text["stdout"]
+        assert not notebook.run(PATIENT).error
+        yield notebook
+
+
+def value_of(notebook: Notebook, code: str) -> Any:
+    """Run a cell that must not raise, and return its value, which must be a literal."""
+    shown = notebook.run(code)
+    assert not shown.error, shown
+    return ast.literal_eval(shown.value or "None")
 
 
 def is_idle(message: dict[str, Any], cell: str) -> bool:

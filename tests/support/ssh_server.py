@@ -67,15 +67,15 @@ def ssh_server() -> Iterator[SshServer]:
 
 
 @contextlib.contextmanager
-def notebook_on(server: SshServer) -> Iterator[Notebook]:
+def notebook_on(server: SshServer, cpus: int = 4) -> Iterator[Notebook]:
     """Return a notebook as after the cells `OPEN` and `PATIENT`, whose cluster is on the server."""
-    from tests.support.notebook import OPEN, PATIENT, Notebook
+    from tests.support.notebook import PATIENT, Notebook, opening
 
     with contextlib.closing(Notebook(**server.environment)) as notebook:
         # In the root of the repository, all its files would be sent.
         enter = f"import os, sys\nsys.path.append(os.getcwd())\nos.chdir({str(server.top / 'project')!r})"
-        shown = notebook.run(f"{enter}\n{OPEN} ssh://server --python {sys.executable}\n{PATIENT}")
-        assert "4 CPUs on ssh://server" in shown.text["stdout"] and not shown.error, shown
+        shown = notebook.run(f"{enter}\n{opening(cpus)} ssh://server --python {sys.executable}\n{PATIENT}")
+        assert f"{cpus} CPUs on ssh://server" in shown.text["stdout"] and not shown.error, shown
         # The first cell starts to send the local modules. The note about them must not appear in a later cell.
         for cell in ("%%remote\n1", "import rustray.util.state\nrustray.util.state.list_files();"):
             assert not notebook.run(cell).error

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.compiler import needs_compiler
-from tests.support.notebook import OPEN, PATIENT, Notebook, Shown
+from tests.support.notebook import OPEN, PATIENT, RESET, Notebook, Shown
 
 HIT = re.compile(r"From the cache: computed on \w+ \d+ [\d:]+, in ")
 
@@ -34,7 +34,7 @@ def is_hit(notebook: Notebook, source: str) -> bool:
 
 @pytest.fixture(autouse=True)
 def _empty_namespace(notebook: Notebook) -> None:
-    succeed(notebook, "%reset -f\nimport random, rustray\nfrom pathlib import Path")
+    succeed(notebook, f"{RESET}\nimport random, rustray\nfrom pathlib import Path")
 
 
 def test_edits_of_a_helper_a_variable_and_a_file(notebook: Notebook, tmp_path: Path) -> None:
@@ -48,7 +48,7 @@ def test_edits_of_a_helper_a_variable_and_a_file(notebook: Notebook, tmp_path: P
 
     def run_all(factor: int, offset: int, result: int) -> list[str]:
         succeed(
-            notebook, f"%reset -f\ndef scale(x): return {factor} * x\noffset, rows, spare = {offset}, [], 0"
+            notebook, f"{RESET}\ndef scale(x): return {factor} * x\noffset, rows, spare = {offset}, [], 0"
         )
         shown = [succeed(notebook, cell) for cell in cells]
         assert (shown[-1].text["stdout"].partition("rustray: ")[0], shown[-1].value) == (

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import ast
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.support import WAIT_S
-from tests.support.notebook import Notebook, Shown
+from tests.support.notebook import Notebook, Shown, value_of
 
 SCAN = """
 import os, random, numpy as np
@@ -23,12 +22,6 @@ def scan(steps, offset=0):
         values.append(trial(rest))
     return values
 """
-
-
-def value_of(notebook: Notebook, code: str) -> Any:
-    shown = notebook.run(code)
-    assert not shown.error, shown.error
-    return ast.literal_eval(shown.value or "None")
 
 
 @pytest.mark.parametrize("option", ["", "--seed 1", "--cache"])

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.notebook import OPEN, Notebook
+from tests.support.notebook import OPEN, RESET, Notebook
 
 FOLDER = Path(__file__).parent / "everyday"
 
@@ -28,7 +28,7 @@ def run_notebook(
     `cache_lines` gets what each cell has reported about the cache.
     """
     imports, *cells = (FOLDER / f"{name}.txt").read_text().split("# %%\n")
-    assert not notebook.run(f"%reset -f\n{imports}").error
+    assert not notebook.run(f"{RESET}\n{imports}").error
     outputs: list[object] = []
     named = []
     for magic, cell in zip(cycle(magics), cells):

@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.notebook.test_resumed_loops import value_of
-from tests.support.notebook import Notebook
+from tests.support.notebook import RESET, Notebook, value_of
 
 SETUP = """
 import collections, dataclasses, functools, types
@@ -82,7 +81,7 @@ def test_each_holder_in_a_local_module_is_equal_or_refused(
 ) -> None:
     module = f"holder_{name}"
     (tmp_path / f"{module}.py").write_text(SETUP.format(*HOLDERS[name]))
-    value_of(notebook, f"%reset -f\nimport sys\nsys.path.append({str(tmp_path)!r})\nimport {module} as lab")
+    value_of(notebook, f"{RESET}\nimport sys\nsys.path.append({str(tmp_path)!r})\nimport {module} as lab")
     shown = notebook.run("%%remote --map\nsteps = [lab.advance(k) for k in range(3)]")
     assert f"The loop has changed `{module}." in shown.text["stderr"]
     assert not notebook.run("%%remote\nlab.advance(0)").error

@@ -133,7 +133,7 @@ def test_the_card_says_that_an_iteration_was_suspended(notebook: Notebook, tmp_p
     notebook.run(
         f"import threading\nthread = threading.Thread(target=lambda: [gate.wait_for_waiters(), {urgent}, gate.open()])"
     )
-    loop = "%%remote --map --num-cpus 4\nfor x in range(1):\n    wait()"
+    loop = "%%remote --map --num-cpus 2\nfor x in range(1):\n    wait()"
     notebook.run("def wait(): gate.wait()\nthread.start()")
     assert "iterations were suspended" in notebook.run(loop).card
     assert gate.waiters == 1 and "suspended" not in notebook.run(loop).card

@@ -6,9 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.notebook.test_resumed_loops import value_of
 from tests.support.loops import assert_loops_use_own_objects, run_fresh
-from tests.support.notebook import OPEN, Notebook
+from tests.support.notebook import OPEN, Notebook, value_of
 from tests.support.ssh_server import also_over_ssh
 
 SETUP = """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import contextlib
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -10,7 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.support import eventually
-from tests.support.notebook import OPEN, Notebook
+from tests.support.notebook import OPEN, Notebook, value_of
 
 SETUP = """
 import os, random, time, numpy as np
@@ -32,12 +31,6 @@ class Run(NamedTuple):
 
     def is_like(self, other: Run) -> bool:
         return self.values == other.values and self.next_numbers == other.next_numbers
-
-
-def value_of(notebook: Notebook, code: str) -> Any:
-    shown = notebook.run(code)
-    assert not shown.error, shown
-    return ast.literal_eval(shown.value)
 
 
 def seed(notebook: Notebook, number: int = 0) -> list[float]:

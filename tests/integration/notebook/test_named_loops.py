@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import re
 import uuid
 from collections.abc import Iterator
@@ -13,7 +12,7 @@ import pytest
 
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.loops import assert_named_nest_resumes
-from tests.support.notebook import Notebook, Shown
+from tests.support.notebook import Notebook, Shown, value_of
 from tests.support.ssh_server import also_over_ssh
 
 WORK = """
@@ -28,12 +27,6 @@ for size in {}:
         out.append(work(size, trial))
 """
 LOOP = "out = []\nfor trial in range(3):\n    out.append(work(1, trial))\n"
-
-
-def value_of(notebook: Notebook, code: str) -> Any:
-    shown = notebook.run(code)
-    assert not shown.error, shown.error
-    return ast.literal_eval(shown.value or "None")
 
 
 class Cell:

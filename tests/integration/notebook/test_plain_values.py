@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.notebook import Notebook
+from tests.support.notebook import RESET, Notebook
 
 
 def run(notebook: Notebook, cell: str) -> str | None:
@@ -109,7 +109,7 @@ def test_a_cell_changes_the_objects_of_the_notebook(notebook: Notebook, name: st
     for magic in "", f"%%remote {options}\n":
         run(
             notebook,
-            f"%reset -f\nimport networkx as nx, pandas as pd\nfrom collections import defaultdict\n{before}",
+            f"{RESET}\nimport networkx as nx, pandas as pd\nfrom collections import defaultdict\n{before}",
         )
         run(notebook, magic + cell)
         if "-b" in magic:
@@ -119,19 +119,19 @@ def test_a_cell_changes_the_objects_of_the_notebook(notebook: Notebook, name: st
 
 
 def test_a_holder_of_an_object_that_cannot_change_in_place_gets_an_error(notebook: Notebook) -> None:
-    run(notebook, "%reset -f\nitems = iter([1, 2, 3])\nclass Job: source = items")
+    run(notebook, f"{RESET}\nitems = iter([1, 2, 3])\nclass Job: source = items")
     error = error_of(notebook, "%%remote\nfirst = next(items)")
     assert "`items` could not be changed in place, so `Job` did not get the change" in error
     assert run(notebook, "first, list(items)") == "(1, [2, 3])"
 
 
 def test_writes_to_a_record_and_to_a_field_without_their_array_are_an_error(notebook: Notebook) -> None:
-    run(notebook, f"%reset -f\n{RECORDS}a, r = x['a'], x[1]")
+    run(notebook, f"{RESET}\n{RECORDS}a, r = x['a'], x[1]")
     assert "another view of that memory" in error_of(notebook, "%%remote\na += 1\nr['b'] = 4")
 
 
 def test_a_second_background_cell_never_overwrites_the_object_of_the_first(notebook: Notebook) -> None:
-    run(notebook, "%reset -f\nmodel = {'fits': []}\nheld = [model]")
+    run(notebook, f"{RESET}\nmodel = {{'fits': []}}\nheld = [model]")
     for name in "one", "two":
         run(notebook, f"%%remote -b --name {name}\nmodel['fits'].append({name!r})")
     run(notebook, "%rustray get one\nfirst = model")
@@ -276,7 +276,7 @@ def tools(notebook: Notebook, tmp_path_factory: pytest.TempPathFactory) -> None:
 def test_a_loop_must_not_collect_in_a_module(
     notebook: Notebook, before: str, function: str, place: str
 ) -> None:
-    run(notebook, f"%reset -f\nfrom collecting import {function}\n{before}")
+    run(notebook, f"{RESET}\nfrom collecting import {function}\n{before}")
     loop = f"\nout = [{function}(x) for x in range(12)]"
     error = error_of(notebook, "%%remote --map" + loop)
     assert f"`collecting.{place}`" in error and "--private collecting" in error
@@ -285,7 +285,7 @@ def test_a_loop_must_not_collect_in_a_module(
 
 @pytest.mark.usefixtures("tools")
 def test_a_loop_must_not_count_in_a_closure_of_a_module(notebook: Notebook) -> None:
-    run(notebook, "%reset -f\nimport collecting\nfrom collecting import tick")
+    run(notebook, f"{RESET}\nimport collecting\nfrom collecting import tick")
     loop = "\nout = [{}(x) for x in range(12)]"
     assert "--private tick" in error_of(notebook, "%%remote --map" + loop.format("tick"))
     error = error_of(notebook, "%%remote --map" + loop.format("collecting.tick"))
@@ -295,7 +295,7 @@ def test_a_loop_must_not_count_in_a_closure_of_a_module(notebook: Notebook) -> N
 
 @pytest.mark.usefixtures("tools")
 def test_a_loop_must_not_count_in_a_wrapper_with_the_name_of_its_function(notebook: Notebook) -> None:
-    run(notebook, "%reset -f\nimport collecting\nsquare = collecting.counted(collecting.square)")
+    run(notebook, f"{RESET}\nimport collecting\nsquare = collecting.counted(collecting.square)")
     assert "--private square" in error_of(notebook, "%%remote --map\nout = [square(x) for x in range(12)]")
 
 
@@ -305,14 +305,14 @@ def test_a_loop_must_not_count_in_a_wrapper_with_the_name_of_its_function(notebo
     ["square", "load", "predict", "configure", "tune", "factorial", "option", "describe", "cube", "half"],
 )
 def test_a_module_may_have_memos_models_and_settings(notebook: Notebook, function: str) -> None:
-    run(notebook, f"%reset -f\nfrom collecting import {function}")
+    run(notebook, f"{RESET}\nfrom collecting import {function}")
     values = f"[{function}(x) for x in range(12)]"
     assert run(notebook, f"%%remote --map\nout = {values}\nout") == run(notebook, values)
 
 
 @pytest.mark.usefixtures("tools")
 def test_the_body_may_read_what_a_function_has_left_in_its_module(notebook: Notebook) -> None:
-    run(notebook, "%reset -f\nimport collecting\nout = []")
+    run(notebook, f"{RESET}\nimport collecting\nout = []")
     loop = "for x in range(3):\n    collecting.solve(x)\n    out.append(collecting.answer)"
     assert run(notebook, f"%%remote --map\n{loop}\nout") == "[0, 2, 4]"
 
@@ -320,7 +320,7 @@ def test_the_body_may_read_what_a_function_has_left_in_its_module(notebook: Note
 def test_the_changes_of_a_module_return_from_a_cell_that_loads_a_model(
     notebook: Notebook, tmp_path: Path
 ) -> None:
-    run(notebook, f"%reset -f\nimport sys\nsys.path.append({str(tmp_path)!r})")
+    run(notebook, f"{RESET}\nimport sys\nsys.path.append({str(tmp_path)!r})")
     calls = "predict, load, store, mark, put, improve, rank, keep, group, search, use, square, factorial, log, tune"
     cell = f"for x in range(6):\n    for name in {calls.split(', ')}: getattr(lab, name)(x)"
     shown = "out, grid, slots, best, pair, _results, groups, found, cache_dir, "
@@ -340,7 +340,7 @@ def test_the_changes_of_a_module_return_from_a_cell_that_loads_a_model(
 )
 @pytest.mark.timeout(600)
 def test_random_programs_with_holders(notebook: Notebook, seeds: range, tmp_path: Path) -> None:
-    run(notebook, "%reset -f\nimport pathlib\nfrom tests.support.random_holders import compare")
+    run(notebook, f"{RESET}\nimport pathlib\nfrom tests.support.random_holders import compare")
     for first in seeds[::15]:
         run(
             notebook,
@@ -398,7 +398,7 @@ def test_a_loop_leaves_the_objects_of_a_plain_loop(notebook: Notebook, name: str
     before, loop, shown = LOOPS[name]
     values = []
     for magic in "", "%%remote --map\n":
-        run(notebook, f"%reset -f\nimport numpy as np\nfrom collections import defaultdict\n{before}")
+        run(notebook, f"{RESET}\nimport numpy as np\nfrom collections import defaultdict\n{before}")
         assert not error_of(notebook, magic + loop)
         values.append(run(notebook, shown))
     assert values[0] == values[1]

@@ -8,13 +8,13 @@ import pytest
 
 from rustray._maps.loops.rules import Rule
 from tests.support import ROOT
-from tests.support.loops import RESET
+from tests.support.loops import EMPTY
 from tests.support.notebook import Notebook, Shown
 from tests.support.rules import SETUP, Section, sections
 
 
 def run_fresh(notebook: Notebook, cell: str) -> Shown:
-    assert not notebook.run(f"{RESET}\n{SETUP}").error
+    assert not notebook.run(f"{EMPTY}\n{SETUP}").error
     return notebook.run(cell)
 
 

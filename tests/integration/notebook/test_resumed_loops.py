@@ -2,25 +2,17 @@
 
 from __future__ import annotations
 
-import ast
 import json
 import re
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.support import eventually
-from tests.support.notebook import OPEN, PATIENT, Notebook
+from tests.support.notebook import OPEN, PATIENT, Notebook, value_of
 from tests.support.resume_histories import cell_for
 
 NEW_NUMBERS = "A run without --resume gives other numbers"
-
-
-def value_of(notebook: Notebook, code: str) -> Any:
-    shown = notebook.run(code)
-    assert not shown.error, shown
-    return ast.literal_eval(shown.value or "None")
 
 
 def loop(options: str, inputs: str = "range(5)", above: str = "") -> str:
