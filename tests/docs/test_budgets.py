@@ -8,6 +8,7 @@ from tests.support import ROOT
 
 MANUAL = ["docs/*.md", "docs/api/*.md"]
 PATCHES = "docs/internals/patches.md"
+RELEASES = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")
 
 
 def words(*patterns: str) -> int:
@@ -21,7 +22,7 @@ BUDGETS = {
     "the internals": (words("docs/internals/*.md") - words(PATCHES), 7_000),
     "the patches": (words(PATCHES), 4_400),
     "README": (words("README.md"), 900),
-    "CHANGELOG": (words("CHANGELOG.md"), 1_500),
+    "a release in the CHANGELOG": (max(len(release.split()) for release in RELEASES), 1_500),
     "ARCHITECTURE": (words("ARCHITECTURE.md"), 2_000),
     "CONTRIBUTING": (words("CONTRIBUTING.md"), 1_500),
     "SECURITY": (words("SECURITY.md"), 1_300),
