@@ -66,6 +66,10 @@ def pytest_configure(config: pytest.Config) -> None:
     # A worker repeats the import that has first loaded a module. That would be the import of the browser's helpers.
     importlib.import_module("tests.support")
     config.pluginmanager.import_plugin("tests.support.other_test_modules")
+    if not hasattr(config, "workerinput"):
+        from tests.support.semaphores import LeftSemaphores
+
+        config.pluginmanager.register(LeftSemaphores())
 
 
 def folder_until_exit(prefix: str) -> str:
