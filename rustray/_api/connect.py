@@ -22,7 +22,7 @@ from rustray._base.advice import advise
 from rustray._base.errors import OptionError, RustRayError, SessionError, VersionMismatchError
 from rustray._base.model import option_checks
 from rustray._base.model.options import job_options
-from rustray._base.system import batch_jobs
+from rustray._base.system import batch_jobs, sigint
 from rustray._base.system.limits import raise_file_limit
 from rustray._base.system.modules import ipython_shell
 from rustray._base.text.table import html_table
@@ -440,6 +440,7 @@ def _connect(
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     reconnects = node.is_in_notebook and _can_replace(node.process)
     describe_loss = partial(node.describe_loss, reconnects=reconnects)
+    sigint.install()
     session = Session(
         NodeBackend(sock, Hello(builds.VERSIONS, "driver", hello), describe_loss, node.title), output
     )
@@ -510,6 +511,7 @@ def _connect_engine(address: object, options: dict[str, Any], log_to_driver: boo
     engines = importlib.import_module("rustray._engines.connect")
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     session: Session = engines.open_session(address, options, output)
+    sigint.install()
     # `_at_exit` is registered already, but Python runs exit functions in reverse order, and Ray has just registered its
     # own. Ray would shut down first, while our thread still asks it for events. Ray ends the process with an error
     # message if a thread uses it after its shutdown.

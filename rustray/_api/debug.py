@@ -21,6 +21,7 @@ from rustray._base.errors import (
 from rustray._base.errors.task_error import Kept, TaskError, plain_error
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.option_checks import type_text
+from rustray._base.system import interrupts
 from rustray._base.system.modules import ipython_shell
 from rustray._base.wire.messages.client_node import AskDriver
 from rustray._base.wire.messages.queries import Debug
@@ -115,7 +116,7 @@ def _task_error(subject: object) -> TaskError | None:
 
 def _read(prompt: str) -> str:
     try:
-        return input(prompt)
+        return interrupts.call_interruptibly(input, prompt)
     except EOFError:
         return "quit"
 
@@ -171,7 +172,7 @@ def install() -> None:
                 raise ObjectLostError("A task that has timed out or crashed leaves no frames in its worker.")
         except RustRayError as error:
             print(f"{error}\nThis debugger shows only the frames of this process.", file=sys.stderr)
-        local(force)
+        interrupts.call_interruptibly(local, force)
 
     def on_cell_end(result: ExecutionResult | None) -> None:
         if result is not None and not result.success and (session := current_or_none()):

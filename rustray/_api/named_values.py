@@ -26,6 +26,7 @@ from rustray._base.errors import (
 from rustray._base.model import option_checks
 from rustray._base.model.ids import node_of
 from rustray._base.model.option_checks import suggestion
+from rustray._base.system import interrupts
 from rustray._base.text import byte_size
 from rustray._base.text.table import Column, Table
 from rustray._base.wire.messages import queries
@@ -402,7 +403,7 @@ def transact[T](function: Callable[[Transaction], T], *, retries: int = 5, names
             if not retries:
                 raise
             retries -= 1
-            time.sleep(random.SystemRandom().uniform(0, 0.05))
+            interrupts.sleep(random.SystemRandom().uniform(0, 0.05))
 
 
 class VersionIterator(Iterator[ObjectRef]):

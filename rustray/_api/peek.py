@@ -18,6 +18,7 @@ from rustray._api.explain import Explainer, Map, explain_with
 from rustray._api.explanation import Explanation
 from rustray._base.errors import ActorNotFoundError, OptionError, UnsupportedError
 from rustray._base.model.ids import WORKSPACE_PREFIX, ClientNumber
+from rustray._base.system import interrupts
 from rustray._base.wire.messages.client_node import AskDriver
 from rustray._base.wire.messages.queries import EndPeek, ListWorkerLoads, Peek
 from rustray._client.objects import ObjectRef
@@ -161,7 +162,7 @@ class _Peeking:
             if worker and work.state in ("running", "alive") and (found := self._ask(worker, work.task)):
                 return found.popitem()[1]
             self._note(work.state, work.text)
-            time.sleep(POLL_S)
+            interrupts.sleep(POLL_S)
 
     def of_map(self, results: Any) -> dict[str, Any]:
         """Ask each worker that has a lease for the map's function. The owner's report names only its oldest tasks."""
@@ -172,7 +173,7 @@ class _Peeking:
             if state.has_ended:
                 raise OptionError(f"Only running work has variables to peek at. {name} has ended.")
             self._note("idle", "No input is running.")
-            time.sleep(POLL_S)
+            interrupts.sleep(POLL_S)
             tasks = state.report.tasks
             for load in self._session.requests.query(ListWorkerLoads()):
                 if load["function"] == name and load["actor"]:

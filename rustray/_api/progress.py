@@ -13,6 +13,7 @@ from rustray._api.core import wait
 from rustray._base.errors import OptionError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.model.option_checks import type_text
+from rustray._base.system import interrupts
 from rustray._base.system.processes import start_thread
 from rustray._base.text import pace_left, rate_text, short_duration, time_left
 from rustray._client.objects import ObjectRef, error_of, is_ready, task_of
@@ -103,7 +104,7 @@ class _ProgressDisplay:
     def follow(self) -> None:
         try:
             while not self.update(time.monotonic()) and self._session.ended is None:
-                time.sleep(self._pause)
+                interrupts.sleep(self._pause)
         finally:
             self._screen.close()
 

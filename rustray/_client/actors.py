@@ -14,6 +14,7 @@ from rustray._base.errors import ActorDiedError, ActorUnavailableError, error_pa
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_internal_code
 from rustray._base.model.options import ActorOptions
+from rustray._base.system import interrupts
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid
 from rustray._base.wire.messages.client_node import (
@@ -132,8 +133,9 @@ class ActorChannel:
         if self.is_lasting and queue:
             self._actors.reactor.tick_soon()
 
+    @interrupts.uninterruptible
     def dispatch(self, limit: float = MAX_IN_FLIGHT) -> None:
-        with self._actors.reactor.shield, self._lock:
+        with self._lock:
             if self.dead is not None:
                 self.queue.extend(self.incomplete.values())
                 self.incomplete.clear()

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from rustray._base.errors import UnsupportedError
+from rustray._base.system import interrupts
 from rustray._client.records import Task
 from rustray._client.session import Session
 
@@ -71,6 +72,7 @@ class Stop:
         self._interrupted: set[int] = set()
         self._killed: set[int] = set()
 
+    @interrupts.uninterruptible  # a task must not be left neither queued nor failed
     def interrupt(self) -> None:
         """Drop all tasks that have not started, and interrupt the others. A repeated call continues with the rest.
 
@@ -78,23 +80,22 @@ class Stop:
         """
         lock = self._session.objects.lock
         tasks = self._session.tasks
-        with self._session.reactor.shield:  # Ctrl-C must not leave a task that is neither queued nor failed
-            new = [task for task in self._tasks if task.number not in self._interrupted]
-            waiting = tasks.take_from_queues(new)
-            self._interrupted.update([task.number for task in waiting])
-            try:
-                with lock:  # the waiting calls of an actor are already in its process
-                    new.sort(key=lambda task: task.target.is_actor and task.is_running)
-                for task in new:
-                    if task.number in self._interrupted:
-                        continue
-                    self._interrupted.add(task.number)
-                    with lock:
-                        if task.is_running:
-                            self._running.add(task.number)
-                        tasks.cancel(task, force=task.target.is_actor, recursive=True)
-            finally:
-                tasks.drop(waiting)
+        new = [task for task in self._tasks if task.number not in self._interrupted]
+        waiting = tasks.take_from_queues(new)
+        self._interrupted.update([task.number for task in waiting])
+        try:
+            with lock:  # the waiting calls of an actor are already in its process
+                new.sort(key=lambda task: task.target.is_actor and task.is_running)
+            for task in new:
+                if task.number in self._interrupted:
+                    continue
+                self._interrupted.add(task.number)
+                with lock:
+                    if task.is_running:
+                        self._running.add(task.number)
+                    tasks.cancel(task, force=task.target.is_actor, recursive=True)
+        finally:
+            tasks.drop(waiting)
 
     def kill(self) -> None:
         """Kill the workers of tasks that have not ended. Actors are not killed."""
@@ -142,7 +143,7 @@ def wait_until(done: Callable[[], bool], deadline: float) -> bool:
     while not done():
         if time.monotonic() > deadline:
             return False
-        time.sleep(CHECK_EVERY_S)  # the background thread receives results in the meantime
+        interrupts.sleep(CHECK_EVERY_S)  # the background thread receives results in the meantime
     return True
 
 

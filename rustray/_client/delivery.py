@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from rustray._base.errors import SessionError
 from rustray._base.model.ids import node_of
+from rustray._base.system import interrupts
 from rustray._base.text import counted
 from rustray._base.wire.messages.queries import CopyToNodes
 from rustray._client.records import BLOCK, SENT, WAITING, Task
@@ -31,7 +32,7 @@ def deliver_calls(session: Session, timeout: float) -> None:
             session.tasks.cancel(task, force=False, recursive=False)
     with contextlib.suppress(KeyboardInterrupt, SessionError):
         while (waited := time.monotonic() - began) < timeout and _unsent(session, waited > CONNECT_S):
-            time.sleep(0.01)  # the background thread connects and sends in the meantime
+            interrupts.sleep(0.01)  # the background thread connects and sends in the meantime
         if session.info.get("on_gateway"):  # its store ends with this program
             for oid in {entry.id for task in calls for entry in task.pins if entry.state == BLOCK}:
                 copy = CopyToNodes(oid, [node_of(session.client)], 2, [], keep=False)

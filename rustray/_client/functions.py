@@ -9,6 +9,7 @@ from collections.abc import Callable
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
+from rustray._base.system import interrupts
 from rustray._client.objects import ObjectRef
 from rustray._client.process_context import UNCHANGED, Changes
 from rustray._pickling import Packed
@@ -56,7 +57,7 @@ class LimitedCalls:
         value = None
         error = None
         try:
-            value = self.function(*args, **kwargs)
+            value = interrupts.call_interruptibly(self.function, *args, **kwargs)
         except Exception as raised:
             error = raised
         if self._left <= 0:

@@ -272,7 +272,6 @@ class LeaseManager:
         self.lock = lock
         self.tasks = tasks
         self.send = link.send
-        self.shield = reactor.shield
         self._reactor = reactor
         self._on_output = on_output
         self._classes: WeakValueDictionary[bytes, SchedulingClass] = WeakValueDictionary()

@@ -1,4 +1,4 @@
-"""The event loop of a client process. It runs in the thread that waits, and protects its handlers from Ctrl-C.
+"""The event loop of a client process. It runs in the thread that waits.
 
 If a background thread read every answer and then woke the waiting thread, each call would cost two context switches.
 Therefore the thread that waits in `Reactor.wait` polls the sockets itself. To do so, it needs the *turn*, a lock.
@@ -7,8 +7,7 @@ The background thread polls only while no other thread waits.
 - **One thread polls.** Only the thread that holds the turn polls. Handlers run in this thread, one at a time.
 - **No lost wake-up.** If a thread cannot get the turn, it registers as a waiter, and then checks again whether its
   value is ready. A thread that no longer needs the turn releases it, and then checks for registered waiters.
-- **Signals wait for handlers.** If a signal arrives while the main thread runs handlers, it is handled after them. A
-  KeyboardInterrupt inside a handler would leave inconsistent state.
+- **Ctrl-C waits for handlers,** even if they call the user's code. It takes effect while the thread waits for events.
 - **Cheap short waits.** A thread that stops waiting does not wake the background thread. Instead, the background thread
   checks every few milliseconds whether the turn is unused. During a long wait it sleeps until the wait ends.
 - **Ticks follow changes.** See `TickTimer`.
@@ -21,13 +20,13 @@ import selectors
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from rustray._base.model.pauses import growing_pause
+from rustray._base.system import interrupts, sigint
 from rustray._base.wire.frames import Connection, ConnectionClosed
 from rustray._client import clock
-from rustray._client.threads import Shield
 
 THREAD_NAME = "rustray-io"
 _READ = selectors.EVENT_READ
@@ -139,7 +138,6 @@ class Reactor:
         self._on_alarm = on_alarm
         self._on_defect = on_defect
         self._on_background = on_background
-        self.shield = Shield(self.wake)
         self._next_tick = 0.0
         self._tick_timer = TickTimer()
         self.needs_tick: Callable[[], bool] | None = None
@@ -212,6 +210,7 @@ class Reactor:
         if connection.backlog:
             self._update_events(connection)
 
+    @interrupts.uninterruptible
     def _call_handler(self, call: Callable[..., None], *args: object) -> None:
         try:
             call(*args)
@@ -273,15 +272,8 @@ class Reactor:
             self.poll_now()
             return awaited.ready
         deadline = None if timeout is None else time.monotonic() + timeout
-        while True:
-            with self.shield:
-                outcome = self._wait(awaited, deadline)
-            if outcome is not None:
-                return outcome
-            # A signal came, and its handler did not raise an exception. Continue to wait.
-
-    def _wait(self, awaited: Awaited, deadline: float | None) -> bool | None:
-        """Do the same as `wait`. Return None if a signal must be handled first."""
+        if sigint.waits_for_main_thread:
+            sigint.install()
         with self._mutex:
             self._waiting_threads += 1
         self._tick_timer.has_news = True
@@ -291,8 +283,6 @@ class Reactor:
                     return False
                 if self._ended:
                     return awaited.ready
-                if self.shield.pending and threading.current_thread() is threading.main_thread():
-                    return None
                 if self._turn.acquire(blocking=False):
                     try:
                         self._poll_for(awaited, deadline)
@@ -324,20 +314,18 @@ class Reactor:
 
     def _poll_for(self, awaited: Awaited, deadline: float | None) -> None:
         poll = self.poll
-        is_main = threading.current_thread() is threading.main_thread()
-        pending: Sequence[object] = self.shield.pending if is_main else ()
         if self._spins:
             # The last answer came at once. Waking a sleeping processor would take longer than polling for a moment.
             spins, self._spins = self._spins, False
             until = time.monotonic() + _SPIN_S
-            while not awaited.ready and not pending and time.monotonic() < until:
+            while not awaited.ready and time.monotonic() < until:
                 poll(0.0)
             if awaited.ready:
                 self._spins = spins
                 return
             self._waits_until_spin = _WAITS_AFTER_MISS
         started = time.monotonic()
-        while not awaited.ready and not self._ended and not pending:
+        while not awaited.ready and not self._ended:
             if deadline is None:
                 poll(self._poll_s)
             else:
@@ -349,6 +337,7 @@ class Reactor:
         self._spins = self._waits_until_spin <= 0 and time.monotonic() - started < _SHORT_WAIT_S
 
     def _sleep_for(self, awaited: Awaited, deadline: float | None) -> None:
+        interrupts.checkpoint()
         event = threading.Event()
         awaited.add_waiter(event.set)
         self._sleepers.append(event)
@@ -367,7 +356,7 @@ class Reactor:
         """Handle events, and wait up to `timeout` seconds for the first one. The caller holds the turn."""
         if timeout and self.alarm < NEVER:
             timeout = min(timeout, max(0.0, self.alarm - clock.now()))
-        for key, events in self._selector.select(timeout):
+        for key, events in self._wait_for_events(timeout) if timeout else self._selector.select(0.0):
             self.had_events = self._tick_timer.has_news = True
             if self._on_sleep_end is not None:
                 self.end_sleep()
@@ -387,6 +376,11 @@ class Reactor:
             if self._tick_timer.is_due(now):
                 self._call_handler(self._on_tick)
 
+    @interrupts.interruptible
+    def _wait_for_events(self, timeout: float) -> list[tuple[selectors.SelectorKey, int]]:
+        """An interrupt loses no event, because the next call reports it again."""
+        return self._selector.select(timeout)
+
     def sleep(self, seconds: float, on_end: Callable[[], None]) -> None:
         """Tick only every `seconds`, until the next event. `on_end` is called before its handler. Call it in a tick."""
         self._sleep_s = seconds
@@ -401,16 +395,15 @@ class Reactor:
 
     def poll_now(self) -> bool:
         """Handle pending events without waiting. Return False if another thread holds the turn."""
-        with self.shield:
-            if not self._turn.acquire(blocking=False):
-                return False
-            try:
-                self._tick_timer.has_news = True
-                self.poll(0.0)
-            finally:
-                self._turn.release()
-                self._wake_next()
-            return True
+        if not self._turn.acquire(blocking=False):
+            return False
+        try:
+            self._tick_timer.has_news = True
+            self.poll(0.0)
+        finally:
+            self._turn.release()
+            self._wake_next()
+        return True
 
     def visit(self) -> None:
         """Handle pending events in a thread that submits many tasks.

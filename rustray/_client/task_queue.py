@@ -90,7 +90,7 @@ class SchedulingClass:
             return
         if self.idle or length % BATCH == 0 or length + len(self.leases) > self.demand < self._max_demand:
             manager = self._manager
-            with manager.shield, self._lock:
+            with self._lock:
                 if manager.error is not None:
                     if task in queue:  # otherwise it has failed together with all other tasks
                         queue.remove(task)

@@ -32,7 +32,6 @@ from rustray._client.records import (
     inline,
     packed_size,
 )
-from rustray._client.threads import Shield
 from rustray._client.wait_lists import Waitable, WaitList
 from rustray._pickling.hooks import noted_code
 
@@ -394,7 +393,6 @@ class ValueWriter:
     _table: ObjectTable
     _sharing: Sharing
     _blocks: Store
-    _shield: Shield
 
     def put(self, value: Any) -> ObjectRef:
         """Store `value`. A small value stays in this process until a reference to it leaves the process."""
@@ -420,7 +418,7 @@ class ValueWriter:
         location = self._blocks.write(packed)
         origin = _call_site()
         contains = [inner.id for inner in contained]
-        with self._shield, self._table.lock:
+        with self._table.lock:
             self._blocks.seal(oid, location, contains, self._link.client, origin)
             return self._table.add_block(oid, location, contained)
 

@@ -6,9 +6,7 @@ Rule 3. If a later call would wait behind earlier calls of its actor, only those
         Otherwise a cell that waits for its save would never end, and rule 1 would never apply.
 Rule 4. The restart or shutdown of a kernel interrupts no call, because an actor may outlive its kernel.
 
-A cell may catch the interrupt and save later, so only a signal handler knows when the button was pressed. The handler
-is installed at the first task of a cell, and only in place of Python's default handler. Cells that do not use RustRay
-keep that handler.
+A cell may catch the interrupt and save later, so only `sigint.on_interrupt` knows when the button was pressed.
 """
 
 from __future__ import annotations
@@ -18,12 +16,12 @@ import functools
 import sys
 import threading
 import time
-from _signal import SIGINT, default_int_handler, getsignal, signal  # type: ignore[import-not-found]
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from rustray._base.model.ids import is_internal_code
+from rustray._base.system import sigint
 from rustray._base.text import counted
 from rustray._client.actor_target import ActorTarget, call_name, group_of
 from rustray._client.cancellation import Stop, finish_stop, unfinished_tasks
@@ -56,20 +54,6 @@ class _Press:
         return is_restart() or is_ending()
 
 
-class _DefaultHandler(functools.partial[None]):
-    """A handler that raises KeyboardInterrupt as Python's default handler does, and is equal to it.
-
-    trio takes any other handler for a choice of the user, and does not install its own. The interrupt then arrives
-    inside its event loop, and the `finally` blocks of its tasks cannot finish.
-    """
-
-    def __eq__(self, other: object) -> bool:
-        return other is self or other is default_int_handler
-
-    def __hash__(self) -> int:
-        return hash(default_int_handler)
-
-
 class StopButton:
     """The stop button during one cell, which runs in the present thread. `is_own` recognizes the tasks of this cell."""
 
@@ -78,32 +62,30 @@ class StopButton:
         self._is_own = is_own
         self._thread = present.number
         self._gets_signals = self._thread == number_of(threading.main_thread())  # a subshell gets none
-        self._handler = _DefaultHandler(self._on_signal)
         self._press: _Press | None = None
 
     def listen(self) -> None:
         """Follow the submissions of the session, until `leave`."""
         if self._gets_signals:
             self._session.tasks.before_submit = self._before_submit
+            sigint.on_interrupt.append(self._on_interrupt)
 
     def leave(self) -> None:
         if self._session.tasks.before_submit == self._before_submit:
             self._session.tasks.before_submit = None
-        if present.number == self._thread and getsignal(SIGINT) is self._handler:
-            signal(SIGINT, default_int_handler)
+        with contextlib.suppress(ValueError):  # it has left already, or has never listened
+            sigint.on_interrupt.remove(self._on_interrupt)
 
-    def _on_signal(self, _number: int, _frame: object) -> None:
+    def _on_interrupt(self) -> None:
         self._press = self._new_press()
-        raise KeyboardInterrupt
 
     def _new_press(self) -> _Press:
         return _Press(self._session.link.next_number(), numbers_alive() - {self._thread})
 
     def _before_submit(self, target: Target, method: str) -> None:
-        if present.number == self._thread and (handler := getsignal(SIGINT)) is not self._handler:
-            if handler is default_int_handler:
-                signal(SIGINT, self._handler)
-            if self._press is None and _is_handling_interrupt():  # our handler has not seen this press
+        # The handlers of asyncio and trio raise nothing. Their event loops raise the interrupt later.
+        if sys.exception() is not None and self._press is None:
+            if present.number == self._thread and _is_handling_interrupt():
                 self._press = self._new_press()
         press = self._press
         if press is None or target.key in press.cleared_actors or present.number in press.other_threads:

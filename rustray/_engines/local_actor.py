@@ -42,7 +42,7 @@ class _LocalActor(EngineActor):
         async def construct() -> object:
             return create()
 
-        interruption = Interruption(threading.RLock(), self._session.objects.lock)
+        interruption = Interruption(threading.RLock())
         self._executor = TaskExecutor(self._session, interruption, inline_limit=math.inf)
         self._loop = asyncio.new_event_loop()
         start_thread(self._loop.run_forever, "rustray-cells")

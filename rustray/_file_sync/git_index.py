@@ -8,6 +8,7 @@ import functools
 import os
 import subprocess
 
+from rustray._base.system import interrupts
 from rustray._base.system.watch import FolderWatch
 from rustray._file_sync.files import Stamp, stamp_of
 
@@ -85,7 +86,8 @@ class GitIndex:
         variables = {name: text for name, text in os.environ.items() if name not in _OF_OTHER_REPOSITORY}
         # If `.git` is damaged, Git must not use a repository further up.
         variables["GIT_CEILING_DIRECTORIES"] = os.path.dirname(self._top)
-        process = subprocess.run(
+        process = interrupts.call_interruptibly(
+            subprocess.run,
             # With `fsmonitor`, the settings of a downloaded repository could run any program.
             ["git", "-c", "core.fsmonitor=", *words],
             cwd=self._top,

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from rustray._base.errors import ActorNotFoundError, RuntimeEnvSetupError
 from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.runtime_env import PreparedEnv
+from rustray._base.system import interrupts
 from rustray._base.system.processes import start_thread
 from rustray._base.system.watch import FolderWatch
 from rustray._base.text import byte_size, counted
@@ -315,7 +316,9 @@ class ProgramFiles:
     def wait(self, timeout: float | None, exchange: int = 0) -> None:
         with self._progress:
             exchange = exchange or self._receives
-            self._progress.wait_for(lambda: self._done >= exchange or self._session.ended, timeout)
+            interrupts.wait_for(
+                self._progress, lambda: self._done >= exchange or self._session.ended, timeout
+            )
 
     def _request(self, needs_scan: bool = True) -> int:
         with self._progress:

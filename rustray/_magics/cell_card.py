@@ -11,6 +11,7 @@ from rustray._api import core
 from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.model.runs import RunUsage
+from rustray._base.system import interrupts
 from rustray._base.text import clock, short_duration
 from rustray._base.text.usage import usage_lines
 from rustray._cells.code.once import note_once
@@ -127,7 +128,7 @@ class CellCard(MapCard):
         with contextlib.suppress(RustRayError, KeyboardInterrupt):
             if self.value is not None and not self.state.has_ended and _has_arrived(self.value):
                 with self.state.changed:
-                    self.state.changed.wait_for(lambda: self.state.has_ended, CELL_END_S)
+                    interrupts.wait_for(self.state.changed, lambda: self.state.has_ended, CELL_END_S)
         super()._on_cell_end(*result)
 
     def _line(self) -> str:

@@ -29,7 +29,7 @@ import cloudpickle
 from rustray._base.errors.exception_state import create_exception, read_state
 from rustray._base.errors.file_names import cell_names, short_file
 from rustray._base.model.atoms import PRIMITIVES
-from rustray._base.system import bytecode
+from rustray._base.system import bytecode, interrupts
 from rustray._integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
 from rustray._integrations.cloudpickle import (
     REDUCERS,
@@ -273,6 +273,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return set()
         return {*self.globals_ref, *self._cells}
 
+    @interrupts.interruptible
     def reducer_override(self, value: Any) -> object:
         kind = type(value)
         if (kind is type or kind is FunctionType) and _is_own(value):
@@ -468,6 +469,7 @@ class DigestPickler(ByValuePickler):
             buffer_callback=lambda buffer: digest.update(buffer.raw()),
         )
 
+    @interrupts.interruptible
     def reducer_override(self, value: Any) -> object:
         if issubclass(type(value), type):
             if is_pickled_by_value(value):
@@ -570,6 +572,7 @@ class SeriesPickler(ByValuePickler):
     series: Series
     """The global variables in the reduced form of the last function."""
 
+    @interrupts.interruptible
     def reducer_override(self, value: Any) -> object:
         kind = type(value)
         series = self.series

@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 
 from rustray._base.errors import SessionError, TaskCancelledError
 from rustray._base.errors.error_packing import unpack_error
+from rustray._base.system import interrupts
 from rustray._base.wire.messages.tasks import Notice, Stall
 from rustray._client.records import Task
 from rustray._client.session import auto_init
@@ -110,7 +111,7 @@ class BatchedMap:
             return position in self._results or (self._is_cancelled and not self._plan.batches)
 
         with self._changed:
-            if not self._changed.wait_for(has_ended, timeout):
+            if not interrupts.wait_for(self._changed, has_ended, timeout):
                 raise TimeoutError
             if position not in self._results:
                 raise CancelledError

@@ -18,6 +18,7 @@ from concurrent.futures import Future
 from typing import Any, NamedTuple, Protocol
 
 from rustray._base.errors import RustRayError
+from rustray._base.system import interrupts
 from rustray._base.system.processes import start_thread
 
 IDLE_S = 0.05
@@ -113,7 +114,7 @@ class CallQueue:
         with self._lock:
             if timeout is None and threading.get_ident() in self._busy:
                 raise RuntimeError("A callback cannot wait for its own executor. Use shutdown(wait=False).")
-            self._is_idle.wait_for(lambda: not (self.waiting or self._busy), timeout)
+            interrupts.wait_for(self._is_idle, lambda: not (self.waiting or self._busy), timeout)
 
     def _wake(self) -> None:
         """Find a thread for the waiting work: an idle one, or a new one. The caller holds the lock."""

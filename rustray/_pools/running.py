@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from time import perf_counter
 
 from rustray._base.errors import DeserializationError
+from rustray._base.system import interrupts
 from rustray._client.session import current
 from rustray._integrations.multiprocessing import name_process
 from rustray._integrations.random_numbers import Seed, start_stream
@@ -156,7 +157,7 @@ def _run_chunk(chunk: CallChunk, variables: WorkerVariables, *, is_initializer: 
             for generator, seed in streams:
                 start_stream(generator, seed, position)
             try:
-                values.append(function(*args, **kwargs))
+                values.append(interrupts.call_interruptibly(function, *args, **kwargs))
             except Exception:
                 # The error shows the user's arguments. With an empty text, the worker would show the whole chunk.
                 task.arguments = arguments_text(function, args, kwargs) or "…"

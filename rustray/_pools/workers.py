@@ -19,6 +19,7 @@ from rustray._api.core import cancel, get, kill, remote, wait
 from rustray._api.functions import RemoteFunction
 from rustray._base import errors
 from rustray._base.model.options import TaskOptions
+from rustray._base.system import interrupts
 from rustray._base.system.processes import start_thread
 from rustray._base.wire.messages.queries import ListWorkerLoads
 from rustray._client.objects import ObjectRef, dismiss_error
@@ -350,5 +351,5 @@ class ActorWorkers(Workers):
                 with self._lock:
                     self._ending &= alive
                 if self._ending:
-                    time.sleep(max(0.0, min(pause_s, deadline - time.monotonic())))
+                    interrupts.sleep(max(0.0, min(pause_s, deadline - time.monotonic())))
                     pause_s *= 1.5

@@ -19,6 +19,7 @@ import rustray._pickling as serialization
 from rustray._api.actors import restore_class_name
 from rustray._base.errors import ActorDiedError, error_packing
 from rustray._base.errors.error_packing import pack_error
+from rustray._base.system import interrupts
 from rustray._base.wire.messages.client_node import ActorConstructed, ActorEnded, ActorFailed, ActorUnstarted
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._base.wire.messages.tasks import Call, TaskAnswer, TaskFailure
@@ -253,7 +254,9 @@ class ActorHost:
         if name == READY:
             return lambda: True
         if name == CALL:
-            return lambda function, *args, **kwargs: function(self.instance, *args, **kwargs)
+            return lambda function, *args, **kwargs: interrupts.call_interruptibly(
+                function, self.instance, *args, **kwargs
+            )
         try:
             if name in getattr(self.instance, "__dict__", ()) and hasattr(type(self.instance), name):
                 # As in Ray, an attribute of the instance does not hide the method.

@@ -9,7 +9,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -315,7 +314,6 @@ class SlotLending:
     """
 
     _send: Callable[..., None]
-    _shield: AbstractContextManager[None]
     _inbox: Inbox
     _channels: Mapping[int, ResultSender]
     _hooks: WorkerHooks
@@ -336,12 +334,10 @@ class SlotLending:
             return
         wait = object()
         try:
-            with self._shield:  # the task may be cancelled at any moment
-                self._begin(wait)
+            self._begin(wait)
             yield
         finally:
-            with self._shield:
-                self._end(wait)
+            self._end(wait)
 
     def tick(self, running: object, now: float, used: float) -> None:
         """Lend the slot while the running task or actor waits without calling `lend`. Called about ten times a second.

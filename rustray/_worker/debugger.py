@@ -6,7 +6,6 @@ import io
 import pdb
 import sys
 import threading
-import time
 import traceback
 from dataclasses import dataclass, field
 from typing import Any
@@ -15,6 +14,7 @@ from rustray._base.errors.frames import FailedFrame
 from rustray._base.errors.sources import as_imported
 from rustray._base.errors.task_error import is_own_file, is_rustray_file, is_standard_file
 from rustray._base.model.ids import NO_CLIENT, ClientNumber
+from rustray._base.system import interrupts
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._client.records import Running
 from rustray._worker.channel import running
@@ -90,7 +90,7 @@ class Debugger(pdb.Pdb):
                     self._threads.discard(thread)
                     raise_in_thread(thread)
                 else:
-                    time.sleep(RETRY_S)
+                    interrupts.sleep(RETRY_S)
 
     def _end(self, _argument: str) -> bool:
         """Leave the debugger. The task has ended, so it cannot continue."""

@@ -34,6 +34,7 @@ from rustray._base.errors.short_values import named
 from rustray._base.model import ids
 from rustray._base.model.atoms import NUMBERS
 from rustray._base.model.option_checks import type_text
+from rustray._base.system import interrupts
 from rustray._base.system.programs import START_S
 from rustray._base.wire.messages.tasks import (
     Call,
@@ -279,7 +280,7 @@ class TaskExecutor:
                 if call.timeout:
                     value = self.clock_of(task, call).run(partial(function, *args, **kwargs))
                 else:
-                    value = function(*args, **kwargs) if kwargs else function(*args)
+                    value = _call(function, args, kwargs)
             except Exception:
                 # A pool has already described the call of the user's function.
                 task.arguments = task.arguments or arguments_text(function, args, kwargs)
@@ -435,7 +436,7 @@ class TaskExecutor:
                 # The interrupt has come at a moment that allowed none.
                 if self.interruption.cancelled is not None:
                     self.interruption.tick()
-                value = next(iterator) if task.clock is None else task.clock.run(next, iterator)
+                value = _call(next, [iterator], {}) if task.clock is None else task.clock.run(next, iterator)
             except StopIteration:
                 return
             finally:
@@ -453,7 +454,7 @@ class TaskExecutor:
                 if lend is not None and time.monotonic() > lends_at:
                     lending.enter_context(lend())
                     lend = None
-                time.sleep(CONGESTED_PAUSE_S)  # the background thread sends in the meantime
+                interrupts.sleep(CONGESTED_PAUSE_S)  # the background thread sends in the meantime
 
     def failure(self, error: BaseException, channel: Submitter, call: Call, task: Running) -> Outcome:
         """Return the outcome of a task that raised `error`. Raise `Exit` if the error ends this process."""
@@ -550,6 +551,13 @@ def is_cancellation(error: BaseException, number: int) -> bool:
     return isinstance(error, KeyboardInterrupt) or getattr(error, "of_task", None) == number
 
 
+@interrupts.interruptible
+def _call(function: Callable[..., object], args: Sequence[object], kwargs: Mapping[str, object]) -> object:
+    """Do the same as `call_interruptibly`, but faster."""
+    return function(*args, **kwargs) if kwargs else function(*args)
+
+
+@interrupts.interruptible
 def call_without_exit(function: Callable[..., object], *arguments: object) -> object:
     """Call the code of a cell or a workspace. Its `sys.exit` becomes an error, because the worker has its variables."""
     pid = os.getpid()

@@ -1,26 +1,25 @@
 """Interrupts the task in the main thread of a worker.
 
-The main thread is interrupted with an exception, but only while the user's code runs. A task that is cancelled or has
-reached its time limit gets a KeyboardInterrupt, and its programs get SIGINT. If the process must end, its task gets a
-`WorkerStopped`.
+A task that is cancelled or has reached its time limit gets a KeyboardInterrupt, and its programs get SIGINT. If the
+process must end, its task gets a `WorkerStopped`. This module chooses the task and the exception. As in a driver,
+`_base.system.interrupts` chooses the moment.
 
-An interrupt can arrive between any two instructions. It may leave a library half imported, a lock taken, or a training
-marked as running. Nothing can repair that, so a worker runs no further task after an interrupt. An actor continues.
+In the user's code, an interrupt can arrive between any two instructions. It may leave a library half imported, a lock
+taken, or a training marked as running. Nothing can repair that, so a worker runs no further task after an interrupt. An
+actor continues.
 """
 
 from __future__ import annotations
 
 import _thread
-import dis
 import signal
-import sys
 import threading
 from collections.abc import Callable
 from dataclasses import field
 from types import FrameType
 
 from rustray._base.entity import entity
-from rustray._base.errors.task_error import is_rustray_file
+from rustray._base.system import sigint
 from rustray._base.system.programs import Programs
 from rustray._client.records import Running
 from rustray._worker.channel import ResultSender
@@ -35,10 +34,9 @@ class Interruption:
     """Tracks the task in the main thread, and interrupts it."""
 
     _inbox_lock: threading.RLock  # guards the moment when a task leaves the inbox and becomes `current`
-    _own_lock: threading.RLock  # the lock of the client core; a thread that holds it is not interrupted
     _before_raising: Callable[[], None] = lambda: None
     current: Running | None = None
-    allowed: bool = False  # whether the user's code runs
+    allowed: bool = False  # whether the task's function runs, or the task waits for an argument
     cancelled: int | None = None  # the number of the task to interrupt
     interrupted: Running | None = None  # the task that was interrupted last
     stopping: bool = False  # whether to interrupt any task, because the process must end
@@ -53,6 +51,7 @@ class Interruption:
         self._on_ray = on_ray
         if on_ray and not callable(signal.getsignal(signal.SIGURG)):
             signal.signal(signal.SIGURG, lambda _number, _frame: None)
+        sigint.install(counts_presses=False)  # `tick` repeats the signal
         signal.signal(signal.SIGINT, self._on_signal)
 
     def cancel(self, channel: ResultSender, number: int) -> None:
@@ -87,7 +86,7 @@ class Interruption:
         return None if current is None else (current.channel.lease, current.number)
 
     def tick(self) -> None:
-        """Repeat a signal that arrived while RustRay's own code was running."""
+        """Repeat a signal that has arrived before the task's function began, or between two of its steps."""
         if (self.cancelled is not None or self.stopping or self.overdue) and self.allowed:
             self._signal_main()
 
@@ -100,16 +99,13 @@ class Interruption:
             threading.main_thread().ident or 0, signal.SIGURG if self._on_ray else signal.SIGINT
         )
 
-    def _on_signal(self, _number: int, frame: FrameType | None) -> None:
+    def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
         current = self.current
         cancelled = self.cancelled
         is_own, self._has_signalled = self._has_signalled, False
         if current is not None and current.is_packing and not self.stopping:
             return
         if self._on_ray and not (is_own or self.overdue):
-            if _is_entering_own_block(frame):
-                self.cancelled = current.number if current else None  # `tick` repeats the signal
-                return
             self.interrupted = current
             if current is not None:
                 current.is_cancelled = True
@@ -120,8 +116,6 @@ class Interruption:
             or not (self.stopping or self.overdue or cancelled == current.number)
         ):
             return
-        if self._own_lock._is_owned() or _is_entering_own_block(frame):  # type: ignore[attr-defined]
-            return  # `tick` repeats the signal
         self._before_raising()
         if self.stopping:
             self.stopping = False  # interrupt only once, so that the task can clean up
@@ -134,16 +128,3 @@ class Interruption:
         self.interrupted = current
         current.is_cancelled = True
         raise KeyboardInterrupt("the work was cancelled")
-
-
-def _is_entering_own_block(frame: FrameType | None) -> bool:
-    """Return whether an exception in this frame would skip the `__exit__` of one of RustRay's `with` statements.
-
-    Python 3.14 runs signal handlers between `__enter__` and the block (CPython issue 148874, seen in 3.14.8). A lock
-    would stay taken, and the thread that watches time limits would wait for it forever. The user's code is not
-    protected, because a task that waits for a lock stands at the same instruction, and must be interrupted.
-    """
-    if sys.version_info[:2] != (3, 14) or frame is None or not is_rustray_file(frame.f_code.co_filename):
-        return False
-    previous_opcode = frame.f_code.co_code[frame.f_lasti - 2]  # an instruction has two bytes
-    return dis.opname[previous_opcode] == "LOAD_SPECIAL"

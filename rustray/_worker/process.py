@@ -156,10 +156,9 @@ class Worker:
         session = self._session = Session(self._node, output, hooks)
         output.on_written = session.project.on_written
         session.objects.unread_errors.forward = session.requests.notify_driver
-        self._interruption = Interruption(self._inbox.lock, session.objects.lock, note_interrupt)
+        self._interruption = Interruption(self._inbox.lock, note_interrupt)
         self._lending = SlotLending(
             session.send,
-            session.reactor.shield,
             self._inbox,
             self._channels,
             hooks,

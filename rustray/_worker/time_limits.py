@@ -18,7 +18,8 @@ from types import FrameType
 from typing import TypeVar
 
 from rustray._base.errors import TaskTimeoutError
-from rustray._base.errors.task_error import Frame, is_rustray_file, is_standard_file, user_stack
+from rustray._base.errors.task_error import Frame, user_stack
+from rustray._base.system import interrupts
 from rustray._base.system.programs import START_S
 from rustray._base.text.code import line_of
 from rustray._base.wire.clock_file import GRACE_S, ClockFile, Deadline, last_stack
@@ -121,7 +122,7 @@ class Clock:
         try:
             try:
                 self.start()
-                value = function(*args)
+                value = interrupts.call_interruptibly(function, *args)
             finally:
                 self.stop()
         except BaseException as error:
@@ -208,15 +209,13 @@ class Clock:
         elif self._is_alone:
             self._clocks.interruption.time_out()
         else:
-            return interrupt_thread(self._thread, stack)
+            return interrupt_thread(self._thread, stack[0])
         return True
 
 
-def interrupt_thread(ident: int, stack: list[FrameType]) -> bool:
-    """Raise KeyboardInterrupt in another thread. Return False if its `stack` shows that this is not safe now."""
-    # An exception could damage the state of RustRay's own code. Its waits check `Clock.frames` themselves.
-    code = next(frame.f_code for frame in stack if not is_standard_file(frame.f_code.co_filename))
-    if is_rustray_file(code.co_filename) and code is not Clock.run.__code__:
+def interrupt_thread(ident: int, frame: FrameType) -> bool:
+    """Raise KeyboardInterrupt in another thread. Return False if its innermost `frame` does not allow this now."""
+    if not interrupts.is_interruptible(frame):
         return False
     raise_in_thread(ident)
     return True

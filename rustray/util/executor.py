@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from rustray._base.model.options import ActorOptions, TaskOptions
+from rustray._base.system import interrupts
 from rustray._client.session import is_connected
 from rustray._pools.batches import BatchedMap
 from rustray._pools.call_queue import CallQueue
@@ -112,7 +113,7 @@ class Executor(concurrent.futures.Executor):
         if chunksize < 1:
             raise ValueError(f"chunksize={chunksize!r} is not allowed. Use a number >= 1.")
         calls: Iterator[Call] = ((fn, args, {}) for args in zip(*iterables, strict=False))
-        chunks = iter(lambda: list(itertools.islice(calls, chunksize)), [])
+        chunks = iter(lambda: interrupts.call_interruptibly(list, itertools.islice(calls, chunksize)), [])
         submission = Submission(self._workers.sender, fn)
         if any(value is not None for value in options.values()):
             # With `buffersize`, the standard library decides when the next input is read.

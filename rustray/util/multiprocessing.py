@@ -24,6 +24,7 @@ from rustray._api.connect import init
 from rustray._api.core import get, wait
 from rustray._base.errors import ActorDiedError, SerializationError
 from rustray._base.model.options import ActorOptions
+from rustray._base.system import interrupts
 from rustray._client.session import current_or_none
 from rustray._pools.chunks import Call
 from rustray._pools.sending import PackedChunk, Submission
@@ -139,7 +140,7 @@ class Pool(multiprocessing.pool.ThreadPool):
 
     def join(self) -> None:
         """Wait until all calls and all processes have ended. Call `close` or `terminate` first."""
-        super().join()
+        interrupts.call_interruptibly(super().join)
         self._wait_for_exit()
 
     def _wait_for_exit(self) -> None:
@@ -214,9 +215,11 @@ class _Results(Iterator[Any]):
     def __init__(self, results: Iterator[Any]) -> None:
         self._results = results
 
+    @interrupts.interruptible
     def __next__(self) -> Any:
         return next(self._results)
 
+    @interrupts.interruptible
     def next(self, timeout: float | None = None) -> Any:
         """Return the next result. Raise TimeoutError after `timeout` seconds, but only if `chunksize` is 1."""
         if isinstance(self._results, multiprocessing.pool.IMapIterator):
@@ -255,7 +258,7 @@ class _Calls(SimpleQueue[object]):
             call = self.workers.value_of(_pack(function, [(args, kwargs)]))
         self.put((job, index, self._run, (call,), {}))
         while not self._space.acquire(timeout=0.1) and threading.current_thread()._state == "RUN":  # type: ignore[attr-defined]
-            pass
+            interrupts.checkpoint()
 
     def _run(self, call: Callable[[], object]) -> object:
         self._space.release()

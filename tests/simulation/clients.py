@@ -5,7 +5,6 @@ There are no objects. The result of a task is a payload.
 
 from __future__ import annotations
 
-import contextlib
 import marshal
 import threading
 from collections.abc import Callable, Iterable
@@ -38,7 +37,6 @@ class _Reactor:
     def __init__(self, loop: VirtualLoop, on_tick: Callable[[], None]) -> None:
         self._loop = loop
         self._on_tick = on_tick
-        self.shield = contextlib.nullcontext()
         self.alarm = float("inf")  # the ticks return unused leases
         self.connections: dict[Connection, None] = {}
 

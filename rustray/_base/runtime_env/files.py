@@ -21,6 +21,7 @@ from pathlib import Path
 
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env.listing import walk
+from rustray._base.system import interrupts
 from rustray._base.system.files import file_lock
 
 MAX_BYTES = 500 * 2**20  # as in Ray
@@ -112,7 +113,7 @@ def _create_once(folder: str, digest: str, create: Callable[[str], object]) -> s
 
 def _file_digest(path: str) -> bytes:
     with open(path, "rb") as file:
-        return file_digest(file, lambda: blake2b(digest_size=16)).digest()
+        return interrupts.call_interruptibly(file_digest, file, lambda: blake2b(digest_size=16)).digest()
 
 
 def _check_size(path: str, sizes: Iterator[tuple[str, int]]) -> None:

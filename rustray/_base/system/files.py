@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from rustray._base import patches
+from rustray._base.system import interrupts
 
 
 def module_path() -> list[str]:
@@ -306,7 +307,7 @@ def take_lock(path: str | os.PathLike[str], timeout: float = math.inf) -> int:
                 return fd
             if time.monotonic() >= deadline:
                 raise TimeoutError(f"{path} has been locked for {timeout:g} s")
-            time.sleep(0.01)
+            interrupts.sleep(0.01)
     except BaseException:
         os.close(fd)
         raise

@@ -42,25 +42,6 @@ def signal_handlers(handlers: Mapping[signal.Signals, Handler]) -> Iterator[None
             _installed.remove(entry)
 
 
-@contextlib.contextmanager
-def delaying_interrupts() -> Iterator[None]:
-    """Let Ctrl-C or the stop button take effect only after the block. A second one acts at once."""
-    received: list[int] = []
-
-    def delay(number: int, _frame: object) -> None:
-        if received:
-            raise KeyboardInterrupt
-        received.append(number)
-
-    handlers: dict[signal.Signals, Handler] = {}
-    if threading.current_thread() is threading.main_thread():  # no other thread is interrupted
-        handlers[signal.SIGINT] = delay
-    with signal_handlers(handlers):
-        yield
-    if received:
-        signal.raise_signal(signal.SIGINT)
-
-
 def _block() -> None:
     # Python discards the signals that reach a handler in the first moments of a forked child. Such a child would
     # survive `Pool.terminate`, which then waits forever. A blocked signal waits until the handler has been removed.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from rustray._base.system import interrupts
 from rustray._base.system.memory import without_garbage_collection
 from rustray._base.text import quoted
 from rustray._cells.variables import pickles
@@ -16,6 +17,7 @@ from rustray._values.shared_data import find_shared
 
 
 @without_garbage_collection()
+@interrupts.uninterruptible
 def put_edits(
     edits: Bundle, received: Mapping[str, object], load: Callable[[list[object]], dict[str, Any]]
 ) -> tuple[dict[str, object], list[str]]:

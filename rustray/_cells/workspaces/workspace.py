@@ -34,6 +34,7 @@ from rustray._base.model.ids import WORKSPACE_PREFIX
 from rustray._base.model.launches import SlotDemand
 from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
+from rustray._base.system import interrupts
 from rustray._base.text import amounts, close_text
 from rustray._base.text.launches import too_large_text
 from rustray._base.wire.messages.queries import FindGroup, ListGroups, ListLaunches, ListNodes
@@ -302,7 +303,7 @@ def _ranks_on_node(name: str, options: Options, group: PlacementGroup, rank: int
         if time.monotonic() > explain_at and _explain_missing_resources(name, group):
             explain_at = math.inf
         _check_size(name, options)  # the first job may show that all jobs are too small
-        time.sleep(POLL_S)
+        interrupts.sleep(POLL_S)
     nodes = list(details["bundles_to_node_id"].values())
     return nodes.count(nodes[rank])
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from rustray._base.system import interrupts
 from rustray._fingerprints.files.events import observations
 from rustray._fingerprints.files.holders import Holder
 from rustray._fingerprints.files.observer import BatchFiles, Observer
@@ -27,7 +28,7 @@ class LoadedValue[T]:
     def __init__(self, load: Callable[[], T], strings: Strings) -> None:
         batch = BatchFiles(Observer(is_copy=False, waits=True))
         with batch.element(lambda: 0):
-            self.value = load()
+            self.value = interrupts.call_interruptibly(load)
         report = batch.report([0])
         stamps = {}
         if report.own:

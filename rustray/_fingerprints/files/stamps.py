@@ -22,6 +22,7 @@ from collections.abc import Collection, Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
+from rustray._base.system import interrupts
 from rustray._base.system.files import devices_with_access_times, is_virtual
 from rustray._storage.durable import runs_folder, store_folder
 
@@ -277,4 +278,4 @@ def _digest(facts: object) -> bytes:
 @functools.lru_cache(4096)
 def _content(path: str, _version: object) -> bytes:
     with open(path, "rb") as file:
-        return hashlib.file_digest(file, "sha256").digest()
+        return interrupts.call_interruptibly(hashlib.file_digest, file, "sha256").digest()

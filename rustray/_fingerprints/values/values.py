@@ -31,6 +31,7 @@ from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from rustray._base.system import interrupts
 from rustray._base.system.files import file_version, is_open_for_writing
 from rustray._base.system.memory import without_garbage_collection
 from rustray._client.session import Session, current_or_none
@@ -183,6 +184,7 @@ class ValueHasher(ABC):
     def _write(self, *atoms: object) -> None:
         self._hash.update(marshal.dumps(atoms, _MARSHAL))  # type: ignore[arg-type]
 
+    @interrupts.interruptible
     def _add(self, value: Any) -> None:
         kind = type(value)
         if kind in MARSHALLED:
@@ -302,6 +304,7 @@ class ValueHasher(ABC):
             self._add_blocks(label, column, block_length=LONG_COLUMN)
 
     @without_garbage_collection()  # each record gets an entry in `_places`
+    @interrupts.interruptible
     def _add_blocks(self, label: str, column: Any, block_length: int) -> None:
         strings: set[str] = set()
         is_long = False

@@ -14,6 +14,7 @@ from IPython.display import display
 from rustray._api import core
 from rustray._base.errors import GetTimeoutError, OptionError, RustRayError, SessionError
 from rustray._base.model.option_checks import suggestion
+from rustray._base.system import interrupts
 from rustray._base.text import counted, quoted
 from rustray._cells.kernel import arrival
 from rustray._cells.kernel.background import BackgroundCell
@@ -252,7 +253,7 @@ def _finish(cells: Sequence[BackgroundCell], maps: Sequence[MapState]) -> None:
 
 def _wait(state: MapState) -> None:
     with state.changed:
-        state.changed.wait_for(lambda: state.has_ended)
+        interrupts.wait_for(state.changed, lambda: state.has_ended)
 
 
 def _wait_for_map(state: MapState) -> None:
@@ -277,7 +278,7 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
         raise SessionError(f"The background cell {cell.name} was lost {cause}. Run it again.")
     names, problem = [], None
     if cell.arrival is not None:
-        cell.arrival.join()
+        interrupts.call_interruptibly(cell.arrival.join)
     elif (returned := arrival.returned_by(cell.state, cell.results)) is not None:
         values, problem = arrival.receive_background(shell, cell, returned, forced)
         names = sorted(values)

@@ -15,6 +15,7 @@ from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.metrics.histogram import Histogram
 from rustray._base.model.pauses import growing_pause
 from rustray._base.model.rows import MapRow
+from rustray._base.system import interrupts
 from rustray._maps.loops.freed_values import FreedPiece, freed, next_portion, without_values
 from rustray._maps.records import Chunk, Layout, Outcome, Piece, Report, Status
 from rustray._maps.saved.owner import ValueOnDisk
@@ -138,9 +139,9 @@ class Outbox:
             def has_results() -> bool:
                 return len(self._pieces) > first or self.has_ended
 
-            if not self._changed.wait_for(has_results, min(timeout, REPORT_EVERY_S)):
-                self._changed.wait_for(
-                    lambda: has_results() or self._has_news, max(0.0, timeout - REPORT_EVERY_S)
+            if not interrupts.wait_for(self._changed, has_results, min(timeout, REPORT_EVERY_S)):
+                interrupts.wait_for(
+                    self._changed, lambda: has_results() or self._has_news, max(0.0, timeout - REPORT_EVERY_S)
                 )
             self._has_news = False
             self._read_at = time.monotonic()
@@ -204,7 +205,7 @@ class Outbox:
 
     def wait_for_end(self, timeout: float | None) -> Report:
         with self._changed:
-            self._changed.wait_for(lambda: self.has_ended, timeout)
+            interrupts.wait_for(self._changed, lambda: self.has_ended, timeout)
             return self.state
 
     def drop_pieces(self) -> None:

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 from rustray._base import patches
 from rustray._base.advice import advise
 from rustray._base.errors import SerializationError
+from rustray._base.system import interrupts
 from rustray._base.system.memory import without_garbage_collection
 from rustray._integrations import class_name, host
 from rustray._pickling import modules
@@ -244,7 +245,9 @@ def _ask_new_process(subject: LocalModule, names: Sequence[str], sources: bytes,
         timer = threading.Timer(NOTABLE_S, advise, [notice])
         timer.start()
         try:
-            status = subprocess.run(command, input=request, stdout=answer, stderr=log).returncode
+            status = interrupts.call_interruptibly(
+                subprocess.run, command, input=request, stdout=answer, stderr=log
+            ).returncode
         finally:
             timer.cancel()
         if status != 0:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from rustray._base.errors import RuntimeEnvSetupError
+from rustray._base.system import interrupts
 from rustray._base.system.processes import start_thread
 from rustray._pickling.local_modules import layers
 from rustray._pickling.local_modules.layers import Layer, PackedModules
@@ -122,6 +123,7 @@ class Turn:
                 )
                 self.on_blocked(error)
                 raise error
+            interrupts.checkpoint()
             changed.wait(CHECK_S)
 
     def claim(self, modules: PackedModules) -> None:

@@ -30,6 +30,7 @@ from time import monotonic
 from types import FrameType
 from typing import Any
 
+from rustray._base.system import interrupts
 from rustray._base.errors.task_error import is_rustray_file
 from rustray._worker.stacks import is_own, stack_of
 from rustray._worker.time_limits import frame_of
@@ -197,8 +198,8 @@ class Pause:
         try:
             if is_main:
                 self.stack = stack_of(frame)
-            with self._gate:
-                pass
+            while self._gate.locked():
+                interrupts.sleep(POLL_S)
         finally:
             if is_main:
                 self.stack = []

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import threading
-from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -23,8 +22,6 @@ ACTOR, FIRST, SECOND = b"actor", 7, 8
 
 class Reactor:
     """Keeps the handlers so that a test can call them."""
-
-    shield = nullcontext()
 
     def __init__(self) -> None:
         self.closed: list[Any] = []

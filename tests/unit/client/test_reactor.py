@@ -19,6 +19,7 @@ from rustray._base.wire.messages.directions import ClientToNode
 from rustray._client.reactor import Reactor
 from rustray._client.records import VALUE, Entry
 from tests.support import WAIT_S, eventually
+from tests.support.interrupting import postponing_interrupts
 from tests.support.reactor import Echo
 from tests.support.sockets import FailingSocket
 
@@ -96,15 +97,11 @@ def test_many_threads_wait_for_the_same_value(echo: Echo) -> None:
 
 
 def test_signal_is_handled_after_the_handlers_and_the_wait_continues(echo: Echo) -> None:
-    with pytest.raises(KeyboardInterrupt):
+    with postponing_interrupts(), pytest.raises(KeyboardInterrupt):
         echo.during_a_wait(os.kill, os.getpid(), signal.SIGINT)
         echo.reactor.wait(echo.entry(1))
     echo.send_settle(1)
     assert echo.reactor.wait(echo.entry(1))
-    with pytest.raises(KeyboardInterrupt):  # outside of handlers, signals are not postponed
-        signal.raise_signal(signal.SIGINT)
-    echo.reactor.close()
-    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
 
 
 def test_background_thread_continues_after_a_failed_handler(echo: Echo) -> None:

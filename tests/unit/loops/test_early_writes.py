@@ -12,7 +12,6 @@ import pytest
 
 from rustray._base.errors import OptionError, RustRayError
 from rustray._base.errors.error_packing import pack_system_error
-from rustray._base.system.signals import signal_handlers
 from rustray._loops.kernel.loop_cell import CellElements
 from rustray._loops.kernel.writes import replay as replay_module
 from rustray._loops.kernel.writes.owner import Writes
@@ -21,6 +20,7 @@ from rustray._maps import progress
 from rustray._maps.loops.kind import LARGE_LOOP_BYTES, LoopKind
 from rustray._maps.records import Layout, Outcome, Piece, Status
 from rustray._maps.state import MapState
+from tests.support.interrupting import postponing_interrupts
 from tests.support.loops_in_process import LocalNotebook, assert_like_plain
 
 SUM = "\nfor i in range(4):\n    total += np.full(3, 10.0**i)"
@@ -180,7 +180,7 @@ def test_the_stop_button_waits_until_the_writes_are_counted(monkeypatch: pytest.
     monkeypatch.setattr(replay_module, "_write_row", write_and_stop)
     monkeypatch.setattr("rustray._loops.kernel.writes.owner.PORTION_S", 60.0)
     notebook = LargeLoops()
-    with signal_handlers({signal.SIGINT: signal.default_int_handler}), pytest.raises(KeyboardInterrupt):
+    with postponing_interrupts(), pytest.raises(KeyboardInterrupt):
         notebook.run_loop(NEW + SUM)
     assert (notebook.state.loop.written, notebook.space["total"][0]) == (2, 11)
 

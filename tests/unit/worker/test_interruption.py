@@ -1,43 +1,37 @@
-"""An interrupt leaves no lock of RustRay taken."""
+"""A worker interrupts its task by the same rule as a driver."""
 
 from __future__ import annotations
 
+import functools
 import signal
 import threading
-from pathlib import Path
+import time
 from unittest import mock
 
 import pytest
 
-import rustray
+from rustray._base.system.signals import signal_handlers
 from rustray._client.records import Running
 from rustray._worker.interruption import Interruption
+from tests.support import WAIT_S
+from tests.support.interrupting import postponing_interrupts
 
-OWN_FILE = Path(rustray.__file__).with_name("own.py")
-OWN_CODE = compile("start()\nwhile True:\n    with lock: pass", OWN_FILE, "exec")
-
-
-def start() -> None:
-    signal.setitimer(signal.ITIMER_VIRTUAL, 0.001)
+BOOKKEEPING = "def submit(cancel, steps):\n    cancel()\n    cancel()\n    steps.append('submitted')"
 
 
-def test_a_cancellation_by_ray_leaves_no_lock_taken() -> None:
-    interruption = Interruption(threading.RLock(), threading.RLock(), _on_ray=True)
-
-    def on_timer(number, frame) -> None:
-        interruption._on_signal(number, frame)
-        assert interruption.cancelled == 7  # so `tick` would repeat it
-        start()
-
-    before = signal.signal(signal.SIGVTALRM, on_timer)
-    try:
-        for _ in range(50):
-            interruption.current = Running(mock.Mock(), 7, "task")
-            interruption.cancelled = None
-            lock = threading.Lock()
-            with pytest.raises(KeyboardInterrupt):
-                exec(OWN_CODE, {"lock": lock, "start": start})
-            assert not lock.locked()
-    finally:
-        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-        signal.signal(signal.SIGVTALRM, before)
+@pytest.mark.parametrize("on_ray", [False, True])
+def test_a_cancellation_waits_for_our_bookkeeping(on_ray: bool) -> None:
+    space = {"__name__": "rustray._client.own"}
+    exec(BOOKKEEPING, space)
+    task = Running(mock.Mock(), 7, "task")
+    # Ray sends the signal itself, so the worker knows of no cancellation.
+    interruption = Interruption(
+        threading.RLock(), current=task, allowed=True, cancelled=None if on_ray else 7
+    )
+    steps: list[str] = []
+    with postponing_interrupts(), signal_handlers({signal.SIGURG: lambda _number, _frame: None}):
+        interruption.install(on_ray)
+        with pytest.raises(KeyboardInterrupt):
+            space["submit"](functools.partial(signal.raise_signal, signal.SIGINT), steps)
+            time.sleep(WAIT_S)
+    assert steps == ["submitted"] and task.is_cancelled

@@ -14,38 +14,16 @@ from rustray._worker.channel import Inbox, SlotLending
 from tests.support import WAIT_S
 
 
-class Interrupts:
-    """A shield that raises KeyboardInterrupt at its `at`th exit."""
-
-    def __init__(self) -> None:
-        self.at = -1
-        self.ends = 0
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *_exc: object) -> None:
-        self.ends += 1
-        if self.ends == self.at:
-            raise KeyboardInterrupt
-
-
 @pytest.fixture
 def sent() -> list[str]:
     return []
 
 
 @pytest.fixture
-def shield() -> Interrupts:
-    return Interrupts()
-
-
-@pytest.fixture
-def lending(sent: list[str], shield: Interrupts) -> SlotLending:
+def lending(sent: list[str]) -> SlotLending:
     channel: Any = SimpleNamespace(send=lambda *messages: sent.extend(f"to 1: {m.waits}" for m in messages))
     return SlotLending(
         lambda *messages: sent.extend("blocked" if m.lent else "unblocked" for m in messages),
-        shield,
         Inbox(),
         {1: channel},
         WorkerHooks(),
@@ -62,13 +40,9 @@ def test_start_and_end_of_a_wait_are_reported(lending: SlotLending, sent: list[s
     assert not lending.waits and sent == WAITED
 
 
-@pytest.mark.parametrize("at", [1, 2])
-def test_end_of_an_interrupted_wait_is_reported(
-    lending: SlotLending, shield: Interrupts, sent: list[str], at: int
-) -> None:
-    shield.at = at
+def test_end_of_an_interrupted_wait_is_reported(lending: SlotLending, sent: list[str]) -> None:
     with contextlib.suppress(KeyboardInterrupt), lending.lend():
-        pass
+        raise KeyboardInterrupt
     assert not lending.waits and sent == WAITED
 
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from types import CodeType, FunctionType
 from typing import Any
 
+from rustray._base.system import interrupts
 from rustray._cells.kernel.reads import code_in
 from rustray._cells.options import MapClause
 from rustray._integrations.blocks import Blocks
@@ -253,7 +254,8 @@ def read_inputs(
         progress.last = values[-1] if head else None
     else:
         iterator = map(_own_tuple, iterable) if source.runs_code else iter(iterable)
-        head = list(itertools.islice(iterator, 1))  # an iterator may fill the same object again
+        # Only one, because an iterator may fill the same object again.
+        head = interrupts.call_interruptibly(list, itertools.islice(iterator, 1))
         values = itertools.chain(head, iterator)
     _check_head(head, written, loop.lineno)
     target = _Target(
@@ -299,6 +301,7 @@ def bind_input(clause: MapClause, value: object) -> dict[str, object]:
     )
 
 
+@interrupts.interruptible
 def _counted(iterator: Iterator[object], length: int | None) -> tuple[Iterator[object], int | None]:
     """Return fixed inputs with their length, or with None if they are too many to count."""
     if length is not None:

@@ -19,6 +19,7 @@ import time
 from collections import deque
 from collections.abc import Iterator
 
+from rustray._base.system import interrupts
 from rustray._base.text import counted
 from rustray._base.wire.messages.tasks import (
     InnerLoops,
@@ -76,7 +77,7 @@ class _CellWriter:
             if pause_s := self._pace.pause_s(
                 time.monotonic(), messages=int(not is_joined), printed_bytes=size
             ):
-                time.sleep(pause_s)
+                interrupts.sleep(pause_s)
             if self._last_kind in STREAMS and not is_joined:
                 sys.stdout.flush()
                 sys.stderr.flush()

@@ -26,7 +26,7 @@ from rustray._maps.driver.inputs import Inputs
 from rustray._maps.loops.rules import Rule
 from rustray._maps.state import MISSING, MapState
 from rustray._values.caches import are_certain
-from rustray._values.changes import CannotPutBack, Change, ContentsChange, DataChange
+from rustray._values.changes import CannotPutBack, Change, ContentsChange, DataChange, apply_all
 from rustray._values.encoding import StoredValue
 from rustray._values.inventory import Inventory, has_identity, objects_in, reference_counts, twins_in
 from rustray._values.links import Link, Linked, Linker, ReadCopies
@@ -75,7 +75,7 @@ def _visible_elsewhere(inventory: Inventory) -> Collection[int]:
 def _put_cache(change: Change) -> list[Change]:
     """Return the change that undoes this one, or nothing if the cache is dropped."""
     try:
-        return [change.apply()]
+        return apply_all([change])
     except CannotPutBack:
         return []
 
@@ -292,8 +292,7 @@ class Originals:
                     undo += _put_cache(change)
             yield
         except BaseException:
-            for change in reversed(undo):
-                change.apply()
+            apply_all(reversed(undo))
             raise
         self.has_changed_inputs = bool(self.changes)
 
@@ -316,8 +315,7 @@ class Originals:
 
     def _apply(self, changes: Iterable[Change], undo: list[Change]) -> None:
         try:
-            for change in changes:
-                undo.append(change.apply())
+            undo += reversed(apply_all(changes))
         except CannotPutBack as error:
             raise cannot_put_back(self._inputs.rules.watched, error.args[0]) from None
 

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from rustray._base.errors import LoopRefused, OptionError, RustRayError
-from rustray._base.system.signals import delaying_interrupts
+from rustray._base.system import interrupts
 from rustray._base.text import counted, quoted
 from rustray._cells.kernel.replays import is_complete
 from rustray._cells.kernel.waiting import waiting_table
@@ -112,25 +112,29 @@ class Writes:
             state.set_written(state.loop.written, is_writing=False)
         if status.phase is not Phase.EARLY:
             return False
-        # Nothing could repair a half-written iteration. But a second interrupt must end an ordered line that hangs.
-        with delaying_interrupts():
-            try:
-                if self._is_ready(state.loop.written):
-                    rows = rows_of(state, state.layout.name, self._portion())
-                    # Only a loaded row shows whether its iteration has changed its input.
-                    rows = rows._replace(
-                        records=itertools.takewhile(lambda _row: not originals.must_wait, rows.records)
-                    )
-                    with replay.measuring(state.elapsed_s):
-                        replay.run_portion(rows, self._space, is_last=False)
-            except Exception as error:
-                state.fail(error)
-                raise
-            finally:
-                continues = state.layout.keeps_errors or not state.errors
-                is_large = state.result_bytes >= LARGE_LOOP_BYTES
-                state.set_written(replay.footprint.iterations, is_writing=is_large and continues)
+        self._write_portion(replay)
         return self._is_ready(state.loop.written)
+
+    @interrupts.uninterruptible
+    def _write_portion(self, replay: Replay) -> None:
+        """Nothing could repair a half-written iteration. A second press still ends an ordered line that hangs."""
+        state, originals = self._state, replay.originals
+        try:
+            if self._is_ready(state.loop.written):
+                rows = rows_of(state, state.layout.name, self._portion())
+                # Only a loaded row shows whether its iteration has changed its input.
+                rows = rows._replace(
+                    records=itertools.takewhile(lambda _row: not originals.must_wait, rows.records)
+                )
+                with replay.measuring(state.elapsed_s):
+                    replay.run_portion(rows, self._space, is_last=False)
+        except Exception as error:
+            state.fail(error)
+            raise
+        finally:
+            continues = state.layout.keeps_errors or not state.errors
+            is_large = state.result_bytes >= LARGE_LOOP_BYTES
+            state.set_written(replay.footprint.iterations, is_writing=is_large and continues)
 
     def _is_ready(self, index: int) -> bool:
         state = self._state

@@ -14,6 +14,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from rustray._base.errors import LoopRefused, OptionError
+from rustray._base.system import interrupts
 from rustray._base.system.modules import imported
 from rustray._base.text import counted, quoted
 from rustray._cells.code.assigned_names import identifiers_in
@@ -408,6 +409,16 @@ class Replay(RunWrites):
         self._require_variables(rows, space)
         if self._attempt is not None:
             space |= self._attempt.returned
+        if self.has_ordered_lines:  # they may take as long as the rest of the loop
+            self._write_rest(rows, space)
+        else:
+            self._write_rest_whole(rows, space)
+
+    @interrupts.uninterruptible
+    def _write_rest_whole(self, rows: LoggedRows, space: dict[str, Any]) -> None:
+        self._write_rest(rows, space)
+
+    def _write_rest(self, rows: LoggedRows, space: dict[str, Any]) -> None:
         with self._changing_inputs(rows.state, space):
             self.run_portion(rows, space, is_last=True)
         assert self._attempt is not None

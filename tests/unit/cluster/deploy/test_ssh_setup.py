@@ -321,3 +321,11 @@ def test_clean_removes_the_chunks_of_the_laptop_without_the_server(monkeypatch: 
 )
 def test_the_command_that_fetches_a_file(address: str, there: str, command: str) -> None:
     assert SshTarget.parse(address).copy_command(there, "/a") == command
+
+
+def test_the_bootstrap_imports_only_the_standard_library() -> None:
+    """A new server has no RustRay. The servers of the other tests have it, so they would not notice."""
+    nodes = list(ast.walk(ast.parse(login._SOURCE)))
+    modules = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]
+    modules += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
+    assert {module.partition(".")[0] for module in modules} <= sys.stdlib_module_names
