@@ -30,8 +30,8 @@ from time import monotonic
 from types import FrameType
 from typing import Any
 
-from rustray._base.system import interrupts
 from rustray._base.errors.task_error import is_rustray_file
+from rustray._base.system import interrupts
 from rustray._worker.stacks import is_own, stack_of
 from rustray._worker.time_limits import frame_of
 

@@ -133,3 +133,22 @@ MISSING = sentinel("MISSING")
             assert notebook.run("found[0] is MISSING").value == "True"
             if not is_hit:
                 notebook.restart()
+
+
+ALL_LAZY = """
+import sys
+asked = []
+sys.set_lazy_imports_filter(lambda importer, name, fromlist: not asked.append(name))
+import rustray
+
+rustray.init(num_cpus=1)
+assert list(rustray.map(abs, [-1])) == [1]
+import colorsys
+assert "colorsys" in asked and "colorsys" not in sys.modules  # the program's own imports stay lazy
+assert rustray.get(rustray.remote(lambda: colorsys.ONE_THIRD).remote()) == 1 / 3
+"""
+
+
+def test_a_program_in_which_all_imports_are_lazy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("PYTHON_LAZY_IMPORTS", "all")
+    run_program(ALL_LAZY, folder=tmp_path)
