@@ -5,6 +5,8 @@ methods, processes, files and sockets, because they lose or repeat commands in r
 See docs/internals/consensus.md.
 
 Importing PySyncObj replaces `socket.inet_ntop` and two entries of `pickle._Unpickler`. This module restores them.
+
+Its deadlines are in `raft_time`, which is CLOCK_MONOTONIC_RAW. NTP moves `time.monotonic` away from that clock.
 """
 
 from __future__ import annotations
@@ -12,7 +14,6 @@ from __future__ import annotations
 import pickle
 import random
 import socket
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +25,7 @@ _unpickler: Any = pickle._Unpickler
 _dispatch = dict(_unpickler.dispatch)
 
 from pysyncobj import SyncObj, SyncObjConf  # noqa: E402
+from pysyncobj.monotonic import monotonic as raft_time  # noqa: E402
 from pysyncobj.node import TCPNode  # noqa: E402
 from pysyncobj.transport import Transport  # noqa: E402
 
@@ -70,6 +72,11 @@ class Raft(SyncObj):  # type: ignore[misc]
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:
         self._on_entry(command)
 
+    def _SyncObj__connectedToAnyone(self) -> bool:
+        """PySyncObj calls this in each tick after the election timeout. If it returns True, an election begins."""
+        self._SyncObj__raftLeader = None
+        return bool(self._SyncObj__transport.may_start_election())
+
     @property
     def poller(self) -> Any:
         return self._poller
@@ -86,6 +93,12 @@ class Raft(SyncObj):  # type: ignore[misc]
 
     def set_term(self, term: int, vote: str) -> None:
         self._SyncObj__setCurrentTerm(term, vote)
+
+    def follow_term(self, term: int) -> None:
+        """Continue as a follower in a higher term."""
+        self._SyncObj__setCurrentTerm(term, None)
+        self._SyncObj__setState(_FOLLOWER)
+        self._SyncObj__raftLeader = None
 
     def next_index(self, node: object) -> int:
         return int(self._SyncObj__raftNextIndex.get(node, 0))
@@ -108,14 +121,11 @@ class Raft(SyncObj):  # type: ignore[misc]
         if self.is_leader:
             self._SyncObj__setState(_FOLLOWER)
             self._SyncObj__raftLeader = None
-        self.postpone_election(pause)
+        self._SyncObj__raftElectionDeadline = raft_time() + pause
 
     def expect_election(self) -> None:
         """Use a shorter election timeout, because the leader may be lost."""
-        now = time.monotonic()
+        now = raft_time()
         soon = now + self.conf.raftMinTimeout * random.uniform(0.4, 1.0)
         if not now < self._SyncObj__raftElectionDeadline < soon:
             self._SyncObj__raftElectionDeadline = soon
-
-    def postpone_election(self, seconds: float) -> None:
-        self._SyncObj__raftElectionDeadline = time.monotonic() + seconds

@@ -23,6 +23,7 @@ from rustray._base.system.processes import start_thread
 from rustray._base.wire.security import Security
 from rustray._cluster.consensus.journal import STORE, STORE_REST, JournalFull, common_space, should_step_down
 from rustray._cluster.consensus.links import READ
+from rustray._cluster.consensus.pre_vote import PreVote
 from rustray._cluster.consensus.pysyncobj import Raft, SyncObjConf
 from rustray._cluster.consensus.snapshot import HeadFolder, RaftSnapshots, SnapshotContent
 from rustray._cluster.consensus.transport import RaftTransport
@@ -146,6 +147,12 @@ class RaftThread:
                 journal=self._journal,
                 security=security,
                 bind=bind,
+                pre_vote=PreVote(
+                    self._majority,
+                    retry_s=timing.heartbeat,
+                    timeout_s=timing.election[0],
+                    valid_s=timing.election[1],
+                ),
                 on_broadcast=on_broadcast,
             )
             return self._transport
@@ -237,8 +244,6 @@ class RaftThread:
         """Process all work. PySyncObj calls this in each tick, before it waits for messages."""
         now = time.monotonic()
         self._transport.tick(now)
-        if not self._membership.can_vote:
-            self._raft.postpone_election(self._timing.election[1])
         self._update_leadership()
         last = self._journal.last_index
         open_reads = len(self._reads)

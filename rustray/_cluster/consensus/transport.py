@@ -4,10 +4,11 @@ It replaces PySyncObj's own transport, which unpickles data from unauthenticated
 
 - Peers are authenticated, and all messages are encrypted with TLS: see `links`.
 - A head that has lost its disk takes part only when that is safe: see `membership`.
+- A head starts an election only if a majority has lost the leader: see `pre_vote`.
 - `sanitize_append` and the functions below it correct messages before PySyncObj receives or sends them.
 - Entries are on disk before a head acknowledges them.
 
-All code here runs in the raft thread.
+All code here runs in the raft thread, except `_look_up`.
 """
 
 from __future__ import annotations
@@ -19,14 +20,18 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from rustray._base.errors import ClusterStartError
+from rustray._base.system.processes import start_thread
 from rustray._base.wire.security import Security, split_address
 from rustray._cluster.consensus.journal import VOTES, Disk, Entry, Journal, index_of, term_of
 from rustray._cluster.consensus.links import ERROR, READ, PeerConnection, SecureLink
 from rustray._cluster.consensus.membership import BLANK, HelloRefused, Membership, PeerHello
+from rustray._cluster.consensus.pre_vote import PreVote
 from rustray._cluster.consensus.pysyncobj import Raft, TCPNode, Transport
 from rustray._cluster.consensus.tls import Contexts, create_contexts
 
@@ -41,6 +46,8 @@ _NOBODY = "-"  # a vote that prevents other votes in this term
 _log = logging.getLogger(__name__)
 
 Message = dict[str, Any]
+_Place = tuple[socket.AddressFamily, Any]
+"""The family and the address of a socket."""
 
 
 @dataclass(slots=True)
@@ -51,10 +58,21 @@ class _Peer:
     connection: PeerConnection | None = None  # only an authenticated one
     joined: bool = False  # whether PySyncObj treats the head as connected
     dial_at: float = -math.inf  # the time of the next attempt to connect
+    lookup: Future[_Place] | None = None  # of its name, for this attempt
     asked_at: float | None = None  # the send time of the oldest message without an answer
     round_trip: float = 0.0  # seconds from a message to its answer, 0.0 before the first answer
     round: int = -1  # from the last answer: see `RaftTransport.round`
     disk: Disk | None = None  # from the last answer
+
+
+def _look_up(address: str, result: Future[_Place]) -> None:
+    """Runs in its own thread. A name server may need seconds, in which the raft thread would send no heartbeats."""
+    try:
+        family, *_details, place = socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)[0]
+    except (OSError, UnicodeError) as problem:
+        result.set_exception(problem)
+    else:
+        result.set_result((family, place))
 
 
 def _create_contexts(security: Security) -> Contexts:
@@ -83,6 +101,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         security: Security,
         *,
         bind: str,
+        pre_vote: PreVote,
         on_broadcast: Callable[[bytes], None],
     ) -> None:
         super().__init__(raft, None, others)
@@ -90,6 +109,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         self._peers = {node.address: _Peer(node) for node in others}
         self._membership = membership
         self._journal = journal
+        self._pre_vote = pre_vote
         self._token = security.token
         self._contexts = _create_contexts(security) if self._peers else None
         self._take_broadcast = on_broadcast
@@ -128,21 +148,28 @@ class RaftTransport(Transport):  # type: ignore[misc]
         for address, peer in self._peers.items():
             if self._membership.address > address and peer.connection is None and now >= peer.dial_at:
                 if not any(connection.peer == address for connection in self._unauthenticated):
-                    peer.dial_at = now + RETRY_DIAL_S
-                    self._dial(address)
+                    self._dial(address, peer)
 
     def _connections(self) -> list[PeerConnection]:
         connected = (peer.connection for peer in self._peers.values() if peer.connection is not None)
         return [*self._unauthenticated, *connected]
 
-    def _dial(self, address: str) -> None:
-        host, port = split_address(address)
+    def _dial(self, address: str, peer: _Peer) -> None:
+        """Look up the name of a head. Connect to it in a later tick, when the answer has arrived."""
         try:
-            family, kind, protocol, _name, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
-        except OSError as problem:
+            if peer.lookup is None:
+                peer.lookup = Future()
+                start_thread(partial(_look_up, address, peer.lookup), "rustray-lookup")
+            if not peer.lookup.done():
+                return
+            self._connect(address, *peer.lookup.result())
+        except (OSError, UnicodeError, RuntimeError) as problem:  # the last one if no thread can start
             self._log_problem(address, str(problem))
-            return
-        sock = socket.socket(family, kind, protocol)
+        peer.lookup = None
+        peer.dial_at = self._now + RETRY_DIAL_S
+
+    def _connect(self, address: str, family: socket.AddressFamily, place: Any) -> None:
+        sock = socket.socket(family, socket.SOCK_STREAM)
         sock.setblocking(False)  # noqa: FBT003
         error = sock.connect_ex(place)
         if error in (0, errno.EINPROGRESS):  # the poller reports when it is connected
@@ -202,6 +229,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         was_joined = peer.joined
         self._peers[address] = _Peer(peer.node, dial_at=peer.dial_at)
         self._membership.on_disconnected(address)
+        self._pre_vote.on_disconnected(address)
         if was_joined:
             self._onNodeDisconnected(peer.node)
             if self._raft.leader_address == address:
@@ -270,6 +298,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
     def _on_append(self, peer: _Peer, message: Message) -> None:
         if message["term"] < self._raft.raftCurrentTerm:
             return
+        self._pre_vote.on_leader_heard(peer.node.address, time.monotonic())
         committed = self._raft.raftCommitIndex
         self._leaders_round = message["round"]
         if "entries" not in message:
@@ -305,6 +334,23 @@ class RaftTransport(Transport):  # type: ignore[misc]
         if ack["success"]:  # do not repeat entries that are already on their way
             self._raft.raise_next_index(peer.node, sent)
 
+    def _on_pre_vote_request(self, peer: _Peer, message: Message) -> None:
+        if self._pre_vote.hears_leader(time.monotonic()):
+            return
+        if message["term"] > self._raft.raftCurrentTerm:
+            # That head has lost an election. It ignores the leaders of lower terms, so it could never return.
+            self._raft.follow_term(message["term"])
+        is_complete = message["last_entry"] >= self._last_entry()
+        if self._membership.can_vote and is_complete and not self._raft.is_leader:
+            self.send(peer.node, {"type": "response_pre_vote", "asked_at": message["asked_at"]})
+
+    def _on_pre_vote(self, peer: _Peer, message: Message) -> None:
+        self._pre_vote.on_granted(peer.node.address, message["asked_at"])
+
+    def _last_entry(self) -> tuple[int, int]:
+        """Return its term and index. Raft compares logs by this pair."""
+        return term_of(self._journal[-1]), self._journal.last_index
+
     def _on_vote_request(self, peer: _Peer, message: Message) -> None:
         if self._membership.can_vote:
             self._onMessageReceived(peer.node, message)
@@ -320,11 +366,31 @@ class RaftTransport(Transport):  # type: ignore[misc]
         "broadcast": _on_broadcast,
         "append_entries": _on_append,
         "next_node_idx": _on_ack,
+        "request_pre_vote": _on_pre_vote_request,
+        "response_pre_vote": _on_pre_vote,
         "request_vote": _on_vote_request,
         "response_vote": _on_vote,
     }
 
     # -- sent messages
+
+    def may_start_election(self) -> bool:
+        """Return whether a majority would vote for this head. If that is not known, ask the other heads."""
+        if not self._membership.can_vote:
+            return False
+        now = time.monotonic()
+        if self._pre_vote.take_majority(now):
+            return True
+        if self._pre_vote.take_question(now):
+            question = {
+                "type": "request_pre_vote",
+                "term": self._raft.raftCurrentTerm,
+                "last_entry": self._last_entry(),
+                "asked_at": now,
+            }
+            for peer in list(self._peers.values()):
+                self.send(peer.node, question)
+        return False
 
     def send(self, node: TCPNode, message: Message) -> bool:
         """Send a message. Return False if the head is not connected. PySyncObj then repeats important messages."""
