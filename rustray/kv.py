@@ -13,7 +13,7 @@ All functions raise these errors:
 - SessionError: this process is not connected to a cluster, or no head has answered a read for a minute.
 - NotCommittedError: the heads have rejected a change, because their disks are full or they are overloaded.
 - OutcomeUnknownError: the heads did not confirm a change in time, or the session has ended first.
-  The change may still take effect.
+  The change may still take effect. `put` also raises it if a named cluster has no space to save the value.
 """
 
 from __future__ import annotations

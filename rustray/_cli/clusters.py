@@ -35,6 +35,7 @@ def add_commands(parser: Parser) -> None:
         help="all clusters, including clusters of running programs and notebooks",
     )
     stop.add_flag("--drain", "let the nodes finish their running tasks first")
+    stop.add_flag("--force", "stop even if the data folder cannot take the pairs of rustray.kv")
 
     clean = parser.add_command(
         "clean",
@@ -156,7 +157,7 @@ def run_stop(options: argparse.Namespace) -> int:
             return 0
         cluster = named_clusters.find(options.name)
         processes: Sequence[Process] = cluster.processes
-        killed = cluster.stop(options.drain)
+        killed = cluster.stop(options.drain, force=options.force)
         if processes and processes[0].ssh:
             print(f"Stopped the cluster at {cluster.address}.")
             return 0
@@ -167,7 +168,7 @@ def run_stop(options: argparse.Namespace) -> int:
         print("No cluster is running.")
         return 0
     name = None if options.all else registry.cluster_of(processes[0].folder)
-    killed = end_in_order(processes, options.drain)
+    killed = end_in_order(processes, options.drain, force=options.force)
     cancel_orphaned_jobs(name)
     return _print_stopped(processes, killed)
 

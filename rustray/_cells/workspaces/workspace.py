@@ -30,7 +30,7 @@ from rustray._base.errors import (
     UnsupportedError,
 )
 from rustray._base.model import option_checks as check
-from rustray._base.model.ids import WORKSPACE_PREFIX
+from rustray._base.model.ids import WORKSPACE_PREFIX, is_own_namespace
 from rustray._base.model.launches import SlotDemand
 from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
@@ -441,7 +441,8 @@ def _check_size(name: str, options: Options) -> None:
 def _lifetime() -> Literal["detached"] | None:
     """No later program could find a workspace in the namespace that a job gets by default."""
     info = current().info
-    return None if info["namespace"] == f"job-{info['job']}" else "detached"
+    is_default = info["namespace"] == f"job-{info['job']}" or is_own_namespace(info["namespace"])
+    return None if is_default else "detached"
 
 
 def _note(text: str) -> None:

@@ -10,7 +10,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from rustray._api.status import ClusterStatus, query_status
-from rustray._base.errors import ClusterStartError, OptionError, RustRayError
+from rustray._base.advice import advise
+from rustray._base.errors import ClusterStartError, DurableStoreError, OptionError, RustRayError
 from rustray._base.model.ids import node_of
 from rustray._base.model.launches import LABEL
 from rustray._base.model.option_checks import time_span
@@ -20,6 +21,7 @@ from rustray._base.wire.messages.queries import ListActors, ListJobs, ListLaunch
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.local_health import local_health, restartable
+from rustray._cluster.deploy.pair_files import PairFiles
 from rustray._cluster.deploy.processes import HeadSettings, NodeSettings, StartedProcess
 from rustray._cluster.deploy.registry import Process
 from rustray._cluster.deploy.repair import dead_processes, restart_head, settings_of
@@ -282,18 +284,21 @@ class Cluster:
         self._check_heads()
         return launcher_process.create(self.name, self._members(), on, arguments).script()
 
-    def stop(self, drain: bool = False) -> Sequence[Process]:
+    def stop(self, drain: bool = False, *, force: bool = False) -> Sequence[Process]:
         """Stop the nodes, then the heads. Does nothing if the cluster has stopped already.
 
         With `drain`, the nodes have up to a minute to finish their running tasks. Return the processes that did not
         stop in time and were killed.
+
+        Raises DurableStoreError, and stops nothing, if the data folder cannot take the pairs of `rustray.kv`. With
+        `force`, the cluster stops anyway. Its next start still finds the pairs, unless a reboot has deleted them.
         """
         with registry.changing(self.name):
             if (first := self._group[0]).ssh:
                 from rustray._cluster.deploy.ssh.login import stop_clusters
 
                 stop_clusters(first.ssh, first.ssh_cluster)
-            killed = end_in_order(self.processes, drain)
+            killed = end_in_order(self.processes, drain, force=force)
             cancel_orphaned_jobs(self.name)
             return killed
 
@@ -476,11 +481,20 @@ def _undone_on_failure() -> Iterator[list[StartedProcess]]:
         process.detach()
 
 
-def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]:
+def end_in_order(group: Sequence[Process], drain: bool = False, *, force: bool = False) -> list[Process]:
     """Stop a cluster: first the nodes, so that they can notify the heads. Return the killed processes.
 
-    `drain`: the nodes first finish their running tasks.
+    `Cluster.stop` describes `drain`, `force` and the error.
     """
+    folders = {process.folder for process in group}
+    names = [
+        name
+        for name, members in registry.clusters().items()
+        if registry.is_name(name) and any(member.folder in folders for member in members)
+    ]
+    if not force:
+        for name in names:
+            _check_pairs(name)
     others = [process for process in group if process.role != "head"]
     killed = []
     _wait_for_pending_results(others)
@@ -491,7 +505,36 @@ def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]
     for part in (others, registry.heads_in(group)):
         killed += processes.end_processes(part, signal.SIGTERM, STOP_TIMEOUT_S)
     registry.sweep()
+    for name in names:
+        _move_pairs(name, force=force)
     return killed
+
+
+def _check_pairs(name: str) -> None:
+    files = PairFiles(name)
+    try:
+        files.copy_spare()
+    except OSError as error:
+        raise DurableStoreError(
+            f"The cluster {name!r} was not stopped, because its key-value pairs cannot be saved in {files.folder}: "
+            f"{error.strerror}. Free some space there, and try again. To stop it anyway: 'rustray stop {name} --force' "
+            "or stop(force=True). A reboot may then delete the pairs."
+        ) from error
+
+
+def _move_pairs(name: str, *, force: bool) -> None:
+    files = PairFiles(name)
+    try:
+        files.empty_spare()
+    except OSError as error:
+        text = (
+            f"The cluster {name!r} has stopped, but its key-value pairs cannot be saved in {files.folder}: "
+            f"{error.strerror}. They are in {files.spare_folder}, where a reboot may delete them. Free some space, and "
+            "start the cluster again."
+        )
+        if not force:
+            raise DurableStoreError(text) from error
+        advise(text)
 
 
 def cancel_orphaned_jobs(name: str | None = None, report: Callable[[str], object] = print) -> bool:

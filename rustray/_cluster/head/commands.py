@@ -106,9 +106,12 @@ def _mark_finished[K, V](table: dict[K, V], over: dict[K, None], key: K, maximum
 
 
 @command(upkeep=1 / 8)
-def become_leader(state: ClusterState, head: str) -> LeaderResult:
-    """A head was elected. -> {"epoch": its number, one more than the previous leader's}."""
-    state.epoch += 1
+def become_leader(state: ClusterState, head: str, after: int = 0) -> LeaderResult:
+    """A head was elected. `after` is the last known epoch from before the start of the cluster.
+
+    -> {"epoch": its number, one more than the previous leader's}.
+    """
+    state.epoch = max(state.epoch, after) + 1
     state.leader = head
     return {"epoch": state.epoch}
 
@@ -201,10 +204,12 @@ def start_job(
     options: JobOptions,
     *,
     time: float,
+    suffix: str = "",
 ) -> StartJobResult:
     """A driver has connected. Submit the command with an id (`Command.once`), so that a repetition has no effect.
 
-    Without a namespace, the job gets its own: "job-N". For the other fields see `state_records.JobRecord`.
+    Without a namespace, the job gets its own: "job-N" with the `suffix`.
+    For the other fields see `state_records.JobRecord`.
 
     -> {"job": its number, "namespace": its namespace}.
     """
@@ -214,10 +219,11 @@ def start_job(
         id=number,
         client=client,
         name=name,
-        namespace=namespace or _own_namespace(number),
+        namespace=namespace or _own_namespace(number, suffix),
         options=options.copy(),
         driver_info=driver_info,
         start=time,
+        suffix=suffix,
     )
     state.jobs[number] = job
     return {"job": number, "namespace": job.namespace}
@@ -244,8 +250,8 @@ def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -
     return {"killed": [actor.id for actor in killed]}
 
 
-def _own_namespace(job: JobNumber) -> str:
-    return f"job-{job}"
+def _own_namespace(job: JobNumber, suffix: str) -> str:
+    return f"job-{job}{suffix}"
 
 
 def _active_job(state: ClusterState, number: JobNumber) -> JobRecord:
@@ -261,7 +267,7 @@ def _active_job(state: ClusterState, number: JobNumber) -> JobRecord:
 def _finish_job(state: ClusterState, job: JobRecord) -> None:
     """The driver has ended and no detached actor is left. Delete the data that only this job used."""
     job.driver_info = b""
-    namespace = _own_namespace(job.id)
+    namespace = _own_namespace(job.id, job.suffix)
     # The namespace does not always belong to this job alone. A notebook that has lost its node connects again as a new
     # job with the same namespace. The head may notice the end of the old job only later. If that end removed the
     # namespace without this check, it would delete the keys that the notebook has written since.
@@ -561,7 +567,7 @@ def kv_put(state: ClusterState, namespace: str, key: bytes, value: bytes, overwr
 
 @command()
 def kv_restore(state: ClusterState, pairs: list[tuple[str, bytes, bytes]]) -> KvResult:
-    """Store the values from before the last stop of the cluster, each with its namespace and its key. -> {}."""
+    """Store the values from before the start of the cluster, each with its namespace and its key. -> {}."""
     for namespace, key, value in pairs:
         state.kv.setdefault(namespace, {})[key] = value
     return {}

@@ -22,7 +22,14 @@ from typing import NamedTuple, Protocol, cast
 from msgspec.structs import astuple
 
 from rustray._base.entity import entity
-from rustray._base.errors import NotCommittedError, OptionError, RustRayError, SessionError, error_packing
+from rustray._base.errors import (
+    NotCommittedError,
+    OptionError,
+    OutcomeUnknownError,
+    RustRayError,
+    SessionError,
+    error_packing,
+)
 from rustray._base.model import ids
 from rustray._base.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray._base.model.rows import HeadRow
@@ -57,6 +64,7 @@ def refusal(problem: str, result: Result) -> RustRayError:
         "bad_payload": OptionError,
         "read_only": NotCommittedError,
         "busy": NotCommittedError,
+        "unsaved": OutcomeUnknownError,
     }
     return kinds.get(result["error"], SessionError)(f"{problem}: {result['message']}.")
 

@@ -102,7 +102,7 @@ class Head:
         classes = TaskClasses()
         metrics = self.metrics = NodeMetrics(shared, history or History(), epoch)
         run_times = self.run_times = FunctionEstimates(shared, classes)
-        jobs = Jobs(shared, classes, lambda actor: self.actors.on_dead(actor))
+        jobs = Jobs(shared, classes, lambda actor: self.actors.on_dead(actor), is_shared=may_grow)
         starts = self.starts = ActorStarts(shared, jobs, lambda actor: self._leases.check_actor(actor))
         callers = self.callers = ActorCallers(shared)
         actors = self.actors = ActorRegistry(shared, jobs, starts, callers)

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from rustray._base.model.ids import JobNumber
+from rustray._base.model.ids import JobNumber, own_namespace_suffix
 from rustray._base.model.options import job_options
 from rustray._base.model.rows import EstimateRow
 from rustray._base.wire import disk_format
@@ -30,12 +30,19 @@ class Jobs(HeadPart):
     """The jobs of one cluster.
 
     `on_actor_killed`: called with each actor that died because its job ended.
+    `is_shared`: False for an embedded cluster. Its program is always "job-1", so it finds what its last run has stored.
     """
 
     def __init__(
-        self, shared: Shared, classes: TaskClasses, on_actor_killed: Callable[[bytes], None]
+        self,
+        shared: Shared,
+        classes: TaskClasses,
+        on_actor_killed: Callable[[bytes], None],
+        *,
+        is_shared: bool,
     ) -> None:
         super().__init__(shared)
+        self._is_shared = is_shared
         self._classes = classes
         self._on_actor_killed = on_actor_killed
         self._ended: set[JobNumber] = set()
@@ -66,13 +73,15 @@ class Jobs(HeadPart):
             raise FieldError("Expected the environment of the driver - at `spec`")
         # This raises before anything is committed.
         options = from_plain(job_options(**info.get("options", {})), JobOptions)
+        now = self._wall()
         command = commands.start_job(
             client,
             info.get("name", ""),
             info.get("namespace") or "",
             disk_format.encode(dict(info["environment"])),
             options,
-            time=self._wall(),
+            time=now,
+            suffix=own_namespace_suffix(now) if self._is_shared else "",
         )
         self._nodes.by_name[node].clients.add(client)
 

@@ -1,42 +1,45 @@
-"""The user's key-value pairs of a named cluster, between its stop and its next start.
+"""Keeps the user's key-value pairs of a named cluster through each stop and crash.
 
-The whole state of the heads cannot stay, because it has environment variables, and the records of ended processes.
-Each head writes a file when it stops, because the leader may be killed. The file of the last leader counts.
+The leader writes each change to `deploy.pair_files` before it answers. So a head has nothing to save when it ends.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-import os
-import re
-import shutil
-from pathlib import Path
+import logging
+from collections.abc import Mapping
+from typing import cast
 
-from rustray._base.errors import ClusterStateError
-from rustray._base.model.ids import WORKSPACE_PREFIX
-from rustray._base.system.files import sync_folder
-from rustray._base.wire import disk_format
-from rustray._cluster.consensus.snapshot import write_durably
+from rustray._base.model.ids import WORKSPACE_PREFIX, is_own_namespace
+from rustray._base.model.rows import HeadRow
+from rustray._cluster.deploy.pair_files import Changes, Pairs, PairWriter
+from rustray._cluster.head.commits import Log, Then
 from rustray._cluster.head.state import ClusterState
-from rustray._storage.durable import store_folder
+from rustray._cluster.head.state_records import Result
 
-FORMAT = 1
+log = logging.getLogger(__name__)
+
 BATCH_BYTES = 1 << 20
-_OWN_NAMESPACE = re.compile(r"job-\d+")
+RETRY_S = 60.0
+"""While the data folder cannot be written, the leader tries it again after this time."""
 
 Pair = tuple[str, bytes, bytes]
 """A namespace, a key and its value."""
 
 
-def users_pairs(state: ClusterState) -> list[Pair]:
+def _is_kept(namespace: str, key: bytes) -> bool:
     """Leave out the pairs of workspaces, and those that end with their job."""
-    return [
-        (namespace, key, value)
+    return not is_own_namespace(namespace) and not key.startswith(WORKSPACE_PREFIX.encode())
+
+
+def users_pairs(state: ClusterState) -> Pairs:
+    return {
+        (namespace, key): value
         for namespace, pairs in state.kv.items()
-        if not _OWN_NAMESPACE.fullmatch(namespace)
         for key, value in pairs.items()
-        if not key.startswith(WORKSPACE_PREFIX.encode())
-    ]
+        if _is_kept(namespace, key)
+    }
 
 
 def first_batch(pairs: list[Pair]) -> list[Pair]:
@@ -49,51 +52,84 @@ def first_batch(pairs: list[Pair]) -> list[Pair]:
     return pairs.copy()
 
 
-class KeptPairs:
-    """The files of the cluster with this name, in the data folder."""
+class KeepingLog:
+    """The `Log` of a leader, which answers a change of the user's pairs only when it is in their files.
 
-    def __init__(self, cluster: str) -> None:
-        self._folder = Path(store_folder()).with_name("kv") / cluster
+    Changes that arrive during a write share the next one.
+    """
 
-    def _files(self) -> list[Path]:
-        return sorted(self._folder.glob("epoch-*"))
+    def __init__(self, inner: Log, writer: PairWriter) -> None:
+        self.state = inner.state
+        self._inner = inner
+        self._writer = writer
+        self._changes: Changes = {}
+        self._waiting: list[asyncio.Future[OSError | None]] = []
+        self._has_news = asyncio.Event()
+        self._is_closed = False
+        self.writing = asyncio.create_task(self._write_all())
+        """Ends after `close`, when all changes are written."""
 
-    def read(self) -> list[Pair]:
-        """Raises ClusterStateError."""
-        if not (files := self._files()):
-            return []
+    def heads(self) -> list[HeadRow]:
+        return self._inner.heads()
+
+    def submit(self, op: str, payload: Mapping[str, object], then: Then[Result]) -> None:
+        namespace, key = cast(tuple[str, bytes], (payload.get("namespace"), payload.get("key")))
+        if op not in ("kv_put", "kv_delete") or not _is_kept(namespace, key):
+            self._inner.submit(op, payload, then)
+            return
+
+        def on_committed(result: Result) -> None:
+            if "error" in result:
+                then(result)
+                return
+            self._changes[namespace, key] = self.state.kv.get(namespace, {}).get(key)
+            written: asyncio.Future[OSError | None] = asyncio.Future()
+            written.add_done_callback(lambda _written: then(_answer(op, result, written.result())))
+            self._waiting.append(written)
+            self._has_news.set()
+
+        self._inner.submit(op, payload, on_committed)
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._has_news.set()
+
+    async def _write_all(self) -> None:
+        while True:
+            is_last = self._is_closed
+            self._has_news.clear()
+            changes, self._changes = self._changes, {}
+            waiting, self._waiting = self._waiting, []
+            error = await self._write(changes)
+            for written in waiting:
+                written.set_result(error)
+            if is_last:
+                return
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._has_news.wait(), RETRY_S if self._writer.problem else None)
+            if self._is_closed and not self._changes and not self._writer.problem:
+                return
+
+    async def _write(self, changes: Changes) -> OSError | None:
+        """Return the error if neither folder has the pairs."""
+        writer = self._writer
+        if changes and writer.can_append:
+            with contextlib.suppress(OSError):  # a new file may fit, here or in the spare folder
+                await asyncio.to_thread(writer.append, changes)
+                return None
         try:
-            match disk_format.decode(files[-1].read_bytes()):
-                case {"format": int(number), "pairs": list(pairs)} if number == FORMAT:
-                    return pairs
-            problem = "they have an unknown format"
-        except FileNotFoundError:  # the leader has just restored them
-            return []
-        except (OSError, ValueError) as error:
-            problem = str(error)
-        raise ClusterStateError(
-            f"The key-value pairs in {files[-1]} cannot be read: {problem}. To start the cluster without them, move "
-            f"the folder {self._folder} away."
-        )
+            await asyncio.to_thread(writer.replace, users_pairs(self.state))
+        except OSError as error:
+            log.error("the key-value pairs cannot be saved: %s", error)
+            return error
+        if writer.problem:
+            log.warning("the key-value pairs are only in the runtime folder: %s", writer.problem)
+        return None
 
-    def save(self, state: ClusterState, head: str, *, has_followers: bool) -> None:
-        """Raises OSError."""
-        if not state.last_job and self._files():  # the pairs of the last stop may not have arrived yet
-            return
-        pairs = users_pairs(state)
-        # An empty file of the leader overrules a follower that has missed the last deletions.
-        if not pairs and not (has_followers and state.leader == head):
-            return
-        for folder in self._folder.parent.parent, self._folder.parent, self._folder:
-            folder.mkdir(0o700, parents=True, exist_ok=True)
-        new = self._folder / f"new-{os.getpid()}"
-        write_durably(new, disk_format.encode({"format": FORMAT, "pairs": pairs}))
-        new.rename(
-            self._folder / f"epoch-{state.epoch:010}-{'leader' if state.leader == head else 'follower'}"
-        )
-        sync_folder(self._folder)
 
-    def remove(self) -> None:
-        """The cluster has the pairs again. After its crash, this copy would bring back values that were replaced."""
-        with contextlib.suppress(FileNotFoundError):
-            shutil.rmtree(self._folder)
+def _answer(op: str, result: Result, error: OSError | None) -> Result:
+    """A deletion does not fail, because it may be the way to free space."""
+    if error is None or op == "kv_delete":
+        return result
+    text = f"the cluster has the value, but cannot save it for its next start ({error}). Free some space"
+    return {"error": "unsaved", "message": text}

@@ -13,6 +13,7 @@ import shutil
 import signal
 import time
 from collections.abc import Mapping
+from hashlib import sha256
 from typing import TYPE_CHECKING, cast
 
 from rustray._base.errors import ClusterStartError, OptionError
@@ -24,10 +25,12 @@ from rustray._base.wire.security import Security, is_own_host, join_address, rea
 from rustray._cluster.consensus.replica import grpc_address, raft_address
 from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.daemon import Daemon, read_settings
+from rustray._cluster.deploy.pair_files import PairFiles, PairWriter, SavedPairs
 from rustray._cluster.deploy.processes import HeadSettings
 from rustray._cluster.head import commands
+from rustray._cluster.head.commits import Log
 from rustray._cluster.head.connections import NodeConnections
-from rustray._cluster.head.kept_pairs import KeptPairs, Pair, first_batch
+from rustray._cluster.head.kept_pairs import KeepingLog, Pair, first_batch
 from rustray._cluster.head.metrics import SEND_EVERY_S, History
 from rustray._cluster.head.state import ClusterState
 from rustray._cluster.head.state_records import LeaderResult
@@ -62,8 +65,12 @@ class HeadProcess(Daemon[HeadSettings]):
         self._connections: NodeConnections | None = None
         """None while this head is not the leader."""
         self._elections = 0
-        self._kept: KeptPairs | None = None
+        self._pair_files: PairFiles | None = None
+        """None if the journal stays when the cluster stops."""
+        self._origin = b""
+        self._saved = SavedPairs({})
         self._unrestored: list[Pair] = []
+        self._keeping: KeepingLog | None = None
         self._history = History()
 
     async def begin(self) -> None:
@@ -82,8 +89,11 @@ class HeadProcess(Daemon[HeadSettings]):
         self._address = _own_address(bound, self._heads)
         self._storage = settings.storage or registry.head_storage(self._address)
         if settings.cluster and self._loses_state:
-            self._kept = KeptPairs(settings.cluster)
-            self._unrestored = self._kept.read()
+            self._origin = sha256(f"pairs of {security.token}".encode()).digest()
+            self._pair_files = PairFiles(settings.cluster)
+            saved = self._pair_files.read()
+            self._unrestored = [(namespace, key, value) for (namespace, key), value in saved.pairs.items()]
+            self._saved = saved._replace(pairs={})
         others = [raft_address(head) for head in self._heads if head != self._address]
         host, _port = split_address(bound)
         _host, port = split_address(raft_address(self._address))
@@ -149,19 +159,25 @@ class HeadProcess(Daemon[HeadSettings]):
     def _become_leader(self, election: int) -> None:
         if self._replica is None or not self._replica.is_leader or election != self._elections:
             return
-        # No program has connected yet, so no newer value is replaced.
-        if self._kept is not None and not cast(ClusterState, self._replica.state).last_job:
-            if self._unrestored:
-                self._restore_pairs(self._replica, election)
-                return
-            self._kept.remove()
-        op, payload = commands.become_leader(self._address)
+        if self._unrestored and self._lacks_saved_pairs(cast(ClusterState, self._replica.state)):
+            self._restore_pairs(self._replica, election)
+            return
+        self._unrestored = []
+        op, payload = commands.become_leader(self._address, after=self._saved.epoch)
         self._replica.submit(
             op, payload, lambda result: self._on_committed(election, cast(LeaderResult, result))
         )
 
+    def _lacks_saved_pairs(self, state: ClusterState) -> bool:
+        """Return whether the files are newer than the state. Epochs continue from one start to the next.
+
+        A single head may also have found the journal of another cluster, which has crashed at the same address.
+        """
+        is_foreign = len(self._heads) == 1 and self._saved.origin != self._origin
+        return self._saved.epoch > state.epoch or is_foreign
+
     def _restore_pairs(self, replica: Replica, election: int) -> None:
-        """Commit the next pairs of the last stop, and then continue with the election."""
+        """Commit the next saved pairs, and then continue with the election."""
         batch = first_batch(self._unrestored)
 
         def on_result(result: Mapping[str, object]) -> None:
@@ -182,9 +198,12 @@ class HeadProcess(Daemon[HeadSettings]):
             self.loop.call_later(RETRY_S, self._become_leader, election)
             return
         log.info("this head became the leader, epoch %d", result["epoch"])
+        replica = cast(Log, self._replica)
+        if self._pair_files is not None:
+            self._keeping = KeepingLog(replica, PairWriter(self._pair_files, result["epoch"], self._origin))
         self._connections = NodeConnections(
             self.loop,
-            log=self._replica,  # type: ignore[arg-type]
+            log=self._keeping or replica,
             epoch=result["epoch"],
             heads=self._heads,
             history=self._history,
@@ -219,6 +238,8 @@ class HeadProcess(Daemon[HeadSettings]):
         if self._connections is not None:
             self._connections.close()
             self._connections = None
+        if self._keeping is not None:
+            self._keeping.close()
 
     def _on_failed(self, error: BaseException) -> None:
         log.critical("this head stops because its log has failed: %s", error)
@@ -254,13 +275,8 @@ class HeadProcess(Daemon[HeadSettings]):
             await self._channels.stop()
         if self._replica is not None:
             self._replica.close()
-            if self._kept is not None:
-                state = cast(ClusterState, self._replica.state)
-                try:
-                    self._kept.save(state, self._address, has_followers=len(self._heads) > 1)
-                except OSError as error:
-                    log.critical("the key-value pairs cannot be saved: %s", error)
-                    self.failed = True
+            if self._keeping is not None:
+                await self._keeping.writing
             if not self.failed and len(self._heads) == 1 and not self.settings.storage:
                 shutil.rmtree(self._storage, ignore_errors=True)
 

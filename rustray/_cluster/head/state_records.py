@@ -46,6 +46,8 @@ class JobRecord:
         Number of detached actors that are not dead. They keep an ended job active.
     end
         None while the driver runs.
+    suffix
+        The end of the job's own namespace: see `ids.own_namespace_suffix`.
     """
 
     id: JobNumber
@@ -58,6 +60,7 @@ class JobRecord:
     detached: int = 0
     end: float | None = None
     cause: str = ""
+    suffix: str = ""
 
 
 @dataclass(slots=True)

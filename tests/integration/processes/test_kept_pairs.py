@@ -1,14 +1,20 @@
-"""The user's key-value pairs survive the stop and the start of a named cluster."""
+"""The user's key-value pairs survive each stop and crash of a named cluster."""
 
 from __future__ import annotations
 
+import signal
 from pathlib import Path
 
 import pytest
 
 import rustray
 from rustray._base.model.ids import WORKSPACE_PREFIX
-from rustray.errors import RustRayError
+from rustray._cluster.deploy import processes
+from rustray.errors import DurableStoreError, RustRayError
+from tests.support import WAIT_S
+
+FORMAT_1 = b"\x82\xa6format\x01\xa5pairs\x91\xc7\x11\x01\x93\xa3lab\xc4\x04best\xc4\x040.93"
+"""A file of RustRay 0.13, with one pair."""
 
 
 @pytest.fixture(autouse=True)
@@ -57,3 +63,64 @@ def test_a_damaged_file_stays_and_is_named(data: Path) -> None:
     with pytest.raises(RustRayError, match=f"pairs in {file} cannot be read"):
         rustray.clusters.start("pairs", nodes=0)
     assert file.exists()
+
+
+def crash(cluster: rustray.clusters.Cluster) -> None:
+    """Kill the heads, and then do what users do."""
+    heads = [process for process in cluster.processes if process.role == "head"]
+    processes.end_processes(heads, signal.SIGKILL, WAIT_S)
+    cluster.stop()
+
+
+def test_pairs_survive_a_crash_also_in_a_namespace_that_looks_like_a_jobs_own() -> None:
+    cluster = rustray.clusters.start("pairs", num_cpus=1)
+    try:
+        with rustray.init("pairs", namespace="job-1"):
+            for namespace in "job-1", "job-2":
+                rustray.kv.put("best", b"0.93", namespace=namespace)
+        with rustray.init("pairs"):
+            own = rustray.get_runtime_context().namespace
+            rustray.kv.put("of this job", b"1")
+        with rustray.init("pairs"):
+            assert (pairs("job-1"), pairs("job-2"), pairs(own)) == ({"best": b"0.93"}, {"best": b"0.93"}, {})
+            rustray.kv.delete("best", namespace="job-1")
+        crash(cluster)
+        cluster = rustray.clusters.start("pairs", num_cpus=1)
+        with rustray.init("pairs"):
+            assert (pairs("job-1"), pairs("job-2")) == ({}, {"best": b"0.93"})
+    finally:
+        cluster.stop()
+
+
+def test_stop_fails_while_the_data_folder_cannot_take_the_pairs(data: Path) -> None:
+    (data / "kv").touch()  # unlike a mode, this also stops root
+    cluster = rustray.clusters.start("pairs", num_cpus=1)
+    try:
+        with rustray.init("pairs"):
+            rustray.kv.put("best", b"0.93", namespace="lab")
+        with pytest.raises(DurableStoreError, match=r"was not stopped.*'rustray stop pairs --force'"):
+            cluster.stop()
+        assert cluster.state == "running"
+        with pytest.warns(UserWarning, match="where a reboot may delete them"):
+            cluster.stop(force=True)
+        cluster = rustray.clusters.start("pairs", num_cpus=1)
+        with rustray.init("pairs"):
+            assert pairs() == {"best": b"0.93"}
+    finally:
+        (data / "kv").unlink()
+        cluster.stop()
+    assert [b"0.93" in file.read_bytes() for file in data.glob("kv/pairs/*")] == [True]
+
+
+def test_the_file_of_version_0_13_is_restored_and_replaced(data: Path) -> None:
+    file = data / "kv/pairs/epoch-0000000003-leader"
+    file.parent.mkdir(parents=True)
+    file.write_bytes(FORMAT_1)
+    for _start in range(2):
+        cluster = rustray.clusters.start("pairs", num_cpus=1)
+        try:
+            with rustray.init("pairs"):
+                assert pairs() == {"best": b"0.93"}
+        finally:
+            cluster.stop()
+        assert not file.exists()

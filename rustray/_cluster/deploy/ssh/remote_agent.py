@@ -92,7 +92,7 @@ def find_or_start(request: Message) -> Process:
 
 
 def _start(name: str, on: list[str], num_cpus: int | None, idle_s: float | None) -> Process:
-    cluster.end_in_order(registry.clusters().get(name, ()))  # the nodes of a head that was killed
+    cluster.end_in_order(registry.clusters().get(name, ()), force=True)  # the nodes of a killed head
     cluster.cancel_orphaned_jobs(name, report=lambda line: send(note=line))
     node = cluster.node_settings(num_cpus, 0 if on else None, None, None, None)
     host = LaunchTarget.read(on[0]).own_host() if on else "127.0.0.1"
