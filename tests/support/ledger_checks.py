@@ -68,6 +68,7 @@ def _check_entry(table: StoreTable, entry: StoredObject) -> None:
     is_offered = entry.remote is not None and entry.remote.is_offered
     waits_for_transfer = all(map(is_node, entry.waiting)) and sum(map(is_node, entry.readers)) == MAX_OFFERS
     will_be_answered = state < INLINE or state in (SPILLING, PULLING) or waits_for_transfer
+    will_be_answered |= entry.block is not None and entry.block.is_being_checked
     assert not entry.waiting or will_be_answered or not table.is_held(entry), state
     is_moving = state == SPILLING or (state == PULLING and has_block)
     needs_space = (is_offered and entry.block is None) or (state == SPILLING and entry.spill_block is None)

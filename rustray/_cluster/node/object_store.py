@@ -31,6 +31,7 @@ from rustray._storage.store.ledger_entries import (
     STORE_FULL,
     VALUE_LOST,
     Action,
+    ComputeChecksum,
     CreateSegment,
     Delayed,
     Deliver,
@@ -42,7 +43,7 @@ from rustray._storage.store.ledger_entries import (
     SpaceRefused,
     Spill,
 )
-from rustray._storage.store.shared_memory import SegmentFile, StoreError, copy_range, create_segment
+from rustray._storage.store.shared_memory import SegmentFile, StoreError, checksum, copy_range, create_segment
 
 if TYPE_CHECKING:
     from rustray._base.wire.channels import Channel
@@ -129,6 +130,7 @@ class StoreService:
         # The last two client numbers of a node are never assigned. The ledger uses the last one for prefetching.
         self.keeper = ClientNumber((neighbours.number + 1 << NODE_SHIFT) - 2)
         self.ledger.connect(self.keeper)
+        self.ledger.use_checksums(self.keeper)
         self._kept: set[bytes] = set()
         self._timer = loop.call_later(TICK_S, self._tick)
         self._pullers: dict[int, Puller] = {}
@@ -338,6 +340,8 @@ class StoreService:
                 self._send(client, client_node.Unmap(action.segment))
         elif isinstance(action, Spill):
             self._do_in_thread(partial(self._spill, action))
+        elif isinstance(action, ComputeChecksum):
+            self._do_in_thread(partial(self._checksum, self._segments[action.block.segment.number], action))
         elif isinstance(action, Pull):
             self._pull(action)
 
@@ -378,6 +382,17 @@ class StoreService:
             text = str(error)
             return lambda: self.ledger.spill_failed(action.oid, text)
         return lambda: self.ledger.spilled(action.oid)
+
+    def _checksum(self, file: SegmentFile, action: ComputeChecksum) -> Callable[[], Sequence[Action]]:
+        block = action.block
+        found = None
+        try:
+            found = checksum(file.fd, block.offset, action.size)
+        except OSError as error:
+            log.error("an object in %s cannot be read: %s", self.spill_folder, error)
+        if found and block.checksum not in (b"", found):
+            log.error("an object in %s is damaged, so that disk may be failing", self.spill_folder)
+        return lambda: self.ledger.checksum_computed(block, found)
 
     def close(self) -> None:
         self._timer.cancel()

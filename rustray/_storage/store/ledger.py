@@ -13,6 +13,7 @@ have the names of the clients' messages. A client is a number that is never reus
    never used again, because a process may still map it (`copy_on_write.py`).
 5. While the node copies a value to disk, its block does not change.
 6. The value of a repeated task replaces the old value, unless a client is reading the old value.
+7. A value on disk is delivered only after its checksum was compared (`checksums.py`).
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from rustray._storage.store.ledger_entries import (
     SPILLING,
     UNKNOWN,
     Action,
+    Block,
     BlockRequest,
     Deliver,
     InvalidRequest,
@@ -108,6 +110,7 @@ class ObjectLedger:
     def add_file(self, client: ClientNumber, size: int) -> int:
         """Add a file with a value of `size` bytes as a segment, and return its number. Call `seal` afterwards."""
         block = self._table.disk.add_file(size, client)
+        block.is_file = True
         self._space.unsealed[client][block.segment.number, 0] = block
         return block.segment.number
 
@@ -133,6 +136,14 @@ class ObjectLedger:
 
     def spill_failed(self, oid: bytes, error: str) -> list[Action]:
         return self._finish(self._space.on_spill_failed, oid, error)
+
+    def use_checksums(self, client: ClientNumber) -> None:
+        """Check the values on disk. This connected client stands for the node while it reads them."""
+        self._lifecycle.checksums.client = client
+
+    def checksum_computed(self, block: Block, checksum: bytes | None) -> list[Action]:
+        """None means that the block cannot be read."""
+        return self._finish(self._lifecycle.checksums.on_computed, block, checksum)
 
     # Values
 
@@ -190,6 +201,7 @@ class ObjectLedger:
             entry.size = size
             table.put_block(entry, block)
             table.mark_used(block)
+            lifecycle.checksums.request(entry)
         else:
             entry.spare_blocks.append((block, size))
         if not is_owned_here:

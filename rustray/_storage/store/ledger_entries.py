@@ -43,6 +43,9 @@ class Block:
     entry: StoredObject | None = None  # the object in the block, once it is sealed
     request: BlockRequest | None = None  # the request to answer when the segment is ready
     is_retired: bool = False  # a process may map the block, and cannot report when it stops
+    is_file: bool = False  # it is the file of a durable value
+    checksum: bytes = b""  # of a value on disk, once it is known
+    is_being_checked: bool = False
 
 
 @entity
@@ -224,6 +227,13 @@ class Spill(Action):
     size: int
     disk_segment: int
     disk_offset: int
+
+
+class ComputeChecksum(Action):
+    """Read the first `size` bytes of a block on disk, then call `checksum_computed`."""
+
+    block: Block
+    size: int
 
 
 class Deliver(Action):

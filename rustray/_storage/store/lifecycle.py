@@ -8,10 +8,12 @@ call each other, so each of them has a reference to the `Lifecycle`. They do no 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_node, node_client, node_of, owner_node_of
 from rustray._base.wire.messages.client_node import ObjectsFreed, RecoverObject
 from rustray._base.wire.messages.specs import Location, Payload
+from rustray._storage.store.checksums import Checksums
 from rustray._storage.store.ledger_entries import (
     BLOCK,
     FREED,
@@ -42,6 +44,7 @@ class Lifecycle:
         self.copies = Copies(self)
         self.pulls = Pulls(self)
         self.space = Space(self)
+        self.checksums = Checksums(table, partial(self.deliver_block, is_checked=True), self.mark_lost)
         self.prefetch = Prefetch(table, self.wait_for)
         # The objects that were freed in this call, by owner.
         self._freed: dict[ClientNumber, list[bytes]] = {}
@@ -144,13 +147,14 @@ class Lifecycle:
         """Return the answer (status, payload) for an object without a value whose owner is gone."""
         return (VALUE_LOST, entry.payload) if entry.state == LOST else (OWNER_DIED, None)
 
-    def deliver_block(self, entry: StoredObject, client: ClientNumber) -> None:
+    def deliver_block(self, entry: StoredObject, client: ClientNumber, *, is_checked: bool = False) -> None:
         block = entry.block
         assert block is not None
         if client == self.prefetch.client:
             self.prefetch.end(entry)
             return
-        if is_node(client) and not self.copies.can_offer(entry):
+        is_busy = is_node(client) and not self.copies.can_offer(entry)
+        if is_busy or (not is_checked and self.checksums.request(entry)):
             entry.waiting[client] = None
             self.table.clients[client].awaited[entry] = None
             return

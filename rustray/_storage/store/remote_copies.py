@@ -441,6 +441,7 @@ class Pulls:
             table.send(remote.owner_node, node_node.HaveCopy(oid, entry.size))
         self._end(entry, remote)  # after `HaveCopy`, so that the source can send waiting nodes here
         table.mark_used(entry.block)
+        self._lifecycle.checksums.request(entry)
         self._lifecycle.deliver_block_to_all(entry)
         table.recheck(entry)
 

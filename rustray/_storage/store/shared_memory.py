@@ -68,6 +68,25 @@ def copy_range(source: int, offset: int, size: int, target: int, target_offset: 
         raise StoreError(f"cannot copy {size:,} bytes to another segment: {error}") from error
 
 
+_CHECKSUM_CHUNK = 256 << 10  # it stays in the cache of the processor
+
+
+def checksum(fd: int, offset: int, size: int) -> bytes:
+    """Return a checksum of a range of a file. Blocks, so call it in a thread. Raises OSError."""
+    from xxhash import xxh3_64
+
+    digest = xxh3_64()
+    buffer = memoryview(bytearray(min(size, _CHECKSUM_CHUNK)))
+    end = offset + size
+    while offset < end:
+        count = os.preadv(fd, [buffer[: end - offset]], offset)
+        if not count:
+            raise OSError(errno.EIO, "the file is too short")
+        digest.update(buffer[:count])
+        offset += count
+    return digest.digest()
+
+
 # Mappings
 
 _HUGE = 4 << 20  # smaller ranges are not moved into huge pages

@@ -207,6 +207,7 @@ class Space:
         else:
             table.free_block(entry)
             table.put_block(entry, block)
+            self._lifecycle.checksums.request(entry)
         self._end_spill(entry)
 
     def on_spill_failed(self, oid: bytes, error: str) -> None:
