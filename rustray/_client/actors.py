@@ -170,7 +170,10 @@ class ActorChannel:
                 continue  # it was cancelled, or an argument has failed
             task.move(SENT, self)
             in_flight[task.number] = task
-            batch.append(self._call_of(task) if task.pins or task.retry_exceptions else task.call())
+            call = self._call_of(task) if task.pins or task.retry_exceptions else task.call()
+            if call.held:
+                self._actors.sharing.hold_for(self.worker, call.held)
+            batch.append(call)
             size += task.weight
             if size >= MAX_FRAME_BYTES:
                 connection.send([RunTasks(batch, self._actors.tasks.project.packed)])
@@ -185,7 +188,6 @@ class ActorChannel:
         # The cell server is internal. Its runs need their variables after a restart of the kernel.
         if (self.is_lasting or self.is_internal) and (held := _objects_of(task)):
             call.held = held
-            self._actors.sharing.hold_for(self.worker, held)
         if task.retry_exceptions and not self._out_of_order:
             call.retries = task.retries
             call.retry_exceptions = serialize(task.retry_exceptions).pickle
@@ -194,7 +196,7 @@ class ActorChannel:
     def hand_over(self) -> None:
         """Let no call that is ready stay only in this process. The caller has the lock.
 
-        While the actor starts, the head keeps a copy of the first calls. It cannot hold objects for them.
+        While the actor starts, the head keeps a copy of the first calls, and this node holds their objects.
         """
         self.dispatch(math.inf)
         if self._connection is None:
@@ -205,7 +207,8 @@ class ActorChannel:
         size = 0
         for task in self.unfinished():
             size += task.weight
-            if task.state is not QUEUED or _objects_of(task) or size > DEPOSIT_BYTES:
+            needs_gateway = _objects_of(task) and self._actors.is_on_gateway()
+            if task.state is not QUEUED or needs_gateway or size > DEPOSIT_BYTES:
                 break
             ready.append(task)
         if ready != self.deposited:
@@ -506,6 +509,7 @@ class Actors:
         *,
         on_output: Callable[..., None],
         hooks: WorkerHooks,
+        is_on_gateway: Callable[[], bool],
         new_target: Callable[[Entry, HandleSpec], ActorTarget],
     ) -> None:
         self._new_target = new_target
@@ -517,6 +521,7 @@ class Actors:
         self.reactor = reactor
         self.on_output = on_output
         self.show_restart: Callable[[str], None] = lambda _line: None  # only a notebook shows the line
+        self.is_on_gateway = is_on_gateway  # its store ends with this process
         self._hooks = hooks
         self._channels: dict[bytes, ActorTarget] = {}
         self.owned: set[bytes] = set()

@@ -478,7 +478,10 @@ class Worker:
         )
 
     def _on_messages(self, channel: ResultSender, messages: Sequence[object]) -> None:
-        channel.deposit = None
+        if channel.deposit is not None:  # the caller sends these calls itself
+            objects = self._session.objects
+            objects.unpin([objects.take_hold(oid) for oid in channel.deposit.held])
+            channel.deposit = None
         for message in messages:
             match message:
                 case RunTasks():
@@ -532,7 +535,8 @@ class Worker:
         if self._actor is None:
             self._inbox.remove(channel)
         else:  # its calls still run
-            self._on_messages(channel, [channel.deposit])
+            deposit, channel.deposit = channel.deposit, None
+            self._on_messages(channel, [deposit])
             self._actor.cancel_abandoned()
         self._functions.end_lease(channel.lease)
         if self._is_spent and self._interruption.current is None:

@@ -156,6 +156,7 @@ class Session:
             reactor,
             on_output=lambda *_output: None,
             hooks=self.hooks,
+            is_on_gateway=lambda: False,
             new_target=lambda entry, handle: ActorChannel(self.actors, entry, handle),
         )
         self._requests: dict[int, Done] = {}

@@ -452,9 +452,15 @@ class ActorCallers(HeadPart):
             return
         self._waiting[record.id].discard(client)
         self._connected[record.id].add(client)
-        link.send(
-            node_head.ConnectCaller(client, record.id, self._deposits.get(record.id, {}).pop(client, None))
-        )
+        calls = self._deposits.get(record.id, {}).pop(client, None)
+        if calls is not None and calls.held:
+            ended = node_head.DepositEnded(client, record.id, record.worker, tuple(calls.held))
+            self._nodes.to_node_of(client, ended)
+        link.send(node_head.ConnectCaller(client, record.id, calls))
+
+    def on_check_deposit(self, message: node_head.CheckDeposit, node: str) -> None:
+        if message.client not in self._deposits.get(message.actor, ()):
+            self._nodes.to_node(node, node_head.DepositEnded(message.client, message.actor))
 
     def connect_waiting(self, record: state_records.ActorRecord) -> None:
         for client in sorted({*self._waiting.get(record.id, ()), *self._deposits.get(record.id, ())}):
@@ -471,6 +477,7 @@ class ActorCallers(HeadPart):
         for actor, (since, clients) in list(self._unknown.items()):
             if now - since > UNKNOWN_FOR_S:
                 del self._unknown[actor]
+                self._deposits.pop(actor, None)
                 for client in clients:
                     self._send_dead(client, actor)
 
@@ -495,6 +502,7 @@ class ActorCallers(HeadPart):
     def on_refused(self, actor: bytes, creator: ClientNumber) -> None:
         """The actor was not registered. Notify the creator and the waiting clients."""
         _since, clients = self._unknown.pop(actor, (0.0, set()))
+        self._deposits.pop(actor, None)
         for client in {creator, *clients}:
             self._send_dead(client, actor)
 

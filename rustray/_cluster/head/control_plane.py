@@ -156,6 +156,7 @@ class Head:
             actors.on_kill_actor,
             actors.on_actor_unreferenced,
             callers.on_connect_actor,
+            callers.on_check_deposit,
             self._on_draining,
             members.on_workers_delayed,
             members.on_unreachable,

@@ -15,6 +15,7 @@ from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_internal_code, o
 from rustray._base.wire.messages import client_node, node_head
 from rustray._base.wire.messages.directions import NodeToHead
 from rustray._cluster.node.clients import Clients, WorkerProcess
+from rustray._cluster.node.deposits import Deposits
 from rustray._cluster.node.jobs import NodeJobs
 from rustray._cluster.node.leases import WorkerLeases
 from rustray._cluster.node.object_store import StoreService
@@ -39,6 +40,9 @@ class HostedActors:
     _last_channel: int = -1
     """Number of the last connection to an actor. It is negative, because leases have positive numbers."""
 
+    def __post_init__(self) -> None:
+        self.deposits = Deposits(self._store, self._head)
+
     # -- creators and callers --------------------------------------------------------------------------
 
     def on_create(self, message: client_node.CreateActor, client: ClientNumber) -> None:
@@ -61,6 +65,8 @@ class HostedActors:
 
     def on_connect(self, message: client_node.ConnectActor, client: ClientNumber) -> None:
         self._clients.connected[client].awaited[message.actor] = message.lost
+        if message.calls is not None:
+            self.deposits.hold(client, message.actor, message.calls.held)
         self._head(replace(message, client=client))
 
     def request_again(self) -> None:
@@ -68,6 +74,7 @@ class HostedActors:
         for client in self._clients.connected.values():
             for actor, lost in client.awaited.items():
                 self._head(client_node.ConnectActor(actor, lost, client.client))
+        self.deposits.check()
 
     def on_connect_caller(self, message: node_head.ConnectCaller) -> None:
         client = message.client

@@ -107,6 +107,10 @@ def gate(tmp_path: Path) -> Iterator[Gate]:
     eventually(lambda: not list_named_actors())
 
 
+def has_large_object() -> bool:
+    return any(row["object_size"] >= LARGE for row in list_objects())
+
+
 def rows_of(journal: Any, count: int) -> list[Any]:
     eventually(lambda: len(rustray.get(journal.read.remote(), timeout=WAIT_S)) >= count)
     return list(rustray.get(journal.read.remote()))
@@ -238,22 +242,39 @@ class TestTheCallerEnds:
         journal.add.remote("first")
         rustray.cancel(journal.add.remote("cancelled"))
         journal.add_size.remote(bytes(1000))
-        eventually(lambda: len(journal._channel.deposited) == 2)
+        journal.add_size.remote(bytes(LARGE))
+        journal.add.remote(rustray.put("by ref"))
+        eventually(lambda: len(journal._channel.deposited) == 4)
         rustray.nodes()  # the head has the calls now
         """
         assert finish(start_caller(standalone, tmp_path, code), end) == ""
         gate.open()
-        assert rows_of(rustray.get_actor("j"), 2) == ["first", 1000]
+        assert rows_of(rustray.get_actor("j"), 4) == ["first", 1000, LARGE, "by ref"]
+        eventually(lambda: not has_large_object())
+
+    @pytest.mark.parametrize("starts", [True, False])
+    def test_the_arguments_of_calls_that_have_waited_are_freed(self, gate: Gate, starts: bool) -> None:
+        journal = rustray.remote(Journal).options(name="j", lifetime="detached").remote(gate)
+        journal.add_size.remote(bytes(LARGE))
+        eventually(lambda: journal._channel.deposited)
+        assert has_large_object()
+        if starts:
+            gate.open()
+            assert rows_of(journal, 1) == [LARGE]
+        else:
+            rustray.kill(journal)
+        eventually(lambda: not has_large_object())
 
     @pytest.mark.parametrize("starts_in_time", [True, False])
-    def test_a_program_waits_for_an_actor_that_needs_a_large_argument(
+    def test_a_program_waits_for_an_actor_that_needs_more_than_the_head_keeps(
         self, standalone: Cluster, tmp_path: Path, gate: Gate, starts_in_time: bool
     ) -> None:
         code = f"""
         import threading
         journal = rustray.remote(Journal).options(name="j", lifetime="detached").remote(gate)
+        rustray._client.actors.DEPOSIT_BYTES = 10_000
         journal.add.remote("first")
-        journal.add_size.remote(bytes(LARGE))
+        journal.add_size.remote(bytes(20_000))
         if {starts_in_time}:
             opener = threading.Timer(2, gate.open)
             opener.daemon = True
@@ -263,7 +284,7 @@ class TestTheCallerEnds:
         """
         printed = finish(start_caller(standalone, tmp_path, code), "exit")
         gate.open()
-        rows = ["first", LARGE] if starts_in_time else ["first"]
+        rows = ["first", 20_000] if starts_in_time else ["first"]
         assert rows_of(rustray.get_actor("j"), len(rows)) == rows
         assert (
             printed == "" if starts_in_time else printed.startswith("rustray: 1 call of Journal.add_size()")

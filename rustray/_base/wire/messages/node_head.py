@@ -6,7 +6,7 @@ from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.task_events import FinishedTask, RunningTask
 from rustray._base.model.durable import DurableRecord, Write
 from rustray._base.model.exits import ExitKind
-from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
+from rustray._base.model.ids import NO_CLIENT, ClientNumber, JobNumber, LeaseNumber, NodeNumber
 from rustray._base.model.rows import GpuRow, NodeSample, StoreRow, WorkerLoad
 from rustray._base.model.structs import Amount, Count, Id, Int, Number, Struct, Text
 from rustray._base.wire.messages import union_of
@@ -343,6 +343,22 @@ class ConnectCaller(HeadToNode):
     client: ClientNumber
     actor: Id
     calls: RunTasks | None = None  # see `ConnectActor.calls`
+
+
+class CheckDeposit(Acknowledged):
+    """This node holds objects for `ConnectActor.calls`. If the head lacks these calls, it sends `DepositEnded`."""
+
+    client: ClientNumber
+    actor: Id
+
+
+class DepositEnded(HeadToNode):
+    """The head no longer has these `ConnectActor.calls`. If a worker has got them, count the holds `held` for it."""
+
+    client: ClientNumber
+    actor: Id
+    worker: ClientNumber = NO_CLIENT
+    held: tuple[Id, ...] = ()
 
 
 # -- copies of objects -------------------------------------------------------------------------------------
