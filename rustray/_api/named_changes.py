@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 
 import rustray._pickling as serialization
-from rustray._base.errors import OptionError, SessionError
+from rustray._base.errors import OptionError, SessionError, error_packing
 from rustray._base.model.durable import VersionInfo
 from rustray._base.model.ids import NodeNumber, node_of
 from rustray._base.wire.messages import queries
@@ -62,14 +62,7 @@ def _store(
     if type(value) is ObjectRef:
         raise TypeError("A ref cannot be a named value. Store its value: put(rustray.get(ref), name=...).")
     what = f"the value for {name!r}"
-    packed = serialization.serialize(value, what)
-    if packed.refs and durable:  # a ref is valid only in its cluster
-        packed = serialize_with_objects(value, what, lambda ref: session.reader.get([ref], None)[0])
-        if packed.refs:
-            raise OptionError(
-                f"{what.capitalize()} contains a handle of an actor, so it cannot be durable. "
-                "Use durable=False, or %rustray store --no-durable."
-            )
+    packed = _durable_pickle(session, value, what) if durable else serialization.serialize(value, what)
     if durable and _MEMORY_MAP in packed.pickle:
         raise OptionError(
             f"The value for {name!r} contains a writable numpy.memmap, which only stands for its file. So it cannot be "
@@ -96,6 +89,19 @@ def _store(
     if contained := [inner for inner in packed.refs if type(inner) is ObjectRef]:
         session.reader.wait(contained, len(contained), None)  # unfinished tasks would end with this program
     return fields | {"object": stored.binary()}, stored
+
+
+def _durable_pickle(session: Session, value: object, what: str) -> serialization.Packed:
+    with error_packing.storing():
+        packed = serialization.serialize(value, what)
+        if packed.refs:  # a ref is valid only in its cluster
+            packed = serialize_with_objects(value, what, lambda ref: session.reader.get([ref], None)[0])
+    if packed.refs:
+        raise OptionError(
+            f"{what.capitalize()} contains a handle of an actor, so it cannot be durable. "
+            "Use durable=False, or %rustray store --no-durable."
+        )
+    return packed
 
 
 def _environment(session: Session, pickled: bytes) -> VersionInfo:

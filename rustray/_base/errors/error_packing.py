@@ -15,12 +15,13 @@ from __future__ import annotations
 import marshal
 import pickle
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from io import BytesIO
 from types import MethodDescriptorType
-from typing import NamedTuple, TypedDict
+from typing import NamedTuple, NotRequired, TypedDict
 
 from rustray._base.errors import ObjectLostError, OwnerDiedError, TaskCancelledError, TaskTimeoutError
 from rustray._base.errors.exception_state import ExceptionState, create_exception, read_state
@@ -89,6 +90,7 @@ class _PackedError(TypedDict):
     exception: bytes  # the pickle of the user's exception or of RustRay's error, or b""
     task: _FailedTask | None  # None for an error of RustRay
     cause: bytes  # the packed `__cause__` of an error of RustRay, or b""
+    stored: NotRequired[bytes]  # replaces `exception` on the disk: see `stored_exceptions`
 
 
 def pack_error(
@@ -167,7 +169,8 @@ def pack_task_error(error: TaskError, callers: tuple[Caller, ...] | None = None)
         kept=trace.kept and (trace.kept.worker, trace.kept.key),
         callers=[(caller.function_name, caller.pid, _plain(caller.frames)) for caller in callers],
     )
-    return _pack(error.cause, cause, task, trace.sections)
+    stored = _pack_stored(error.cause) if cause and error.cause is not None else None
+    return _pack(error.cause, cause, task, trace.sections, stored=stored)
 
 
 def with_note(data: bytes, note: str) -> bytes:
@@ -237,20 +240,41 @@ def unpack_task_error(data: bytes) -> TaskError:
 
 def _reduce_task_error(error: TaskError) -> tuple[object, ...]:
     """The default of pickle fails if the cause cannot be pickled or restored."""
-    return unpack_task_error, (without_variables(pack_task_error(error)),)
+    return unpack_task_error, (for_pickle(pack_task_error(error)),)
 
 
 TaskError.__reduce__ = _reduce_task_error  # type: ignore[method-assign, assignment]
 
 
-def without_variables(data: bytes) -> bytes:
-    """Return a packed error as it may be stored. The variables in its frames may be keys."""
+_is_storing = ContextVar("is_storing", default=False)
+
+
+@contextmanager
+def storing() -> Iterator[None]:
+    """Let the errors that this thread pickles have their form for the disk."""
+    token = _is_storing.set(True)
+    try:
+        yield
+    finally:
+        _is_storing.reset(token)
+
+
+def for_disk(data: bytes) -> bytes:
+    """Return a packed error as it may be saved: see `stored_exceptions`."""
+    with storing():
+        return for_pickle(data)
+
+
+def for_pickle(data: bytes) -> bytes:
+    """Return a packed error for a pickle, which the user may store. The variables in its frames may be keys."""
     packed: _PackedError = marshal.loads(data)
     if task := packed["task"]:
         task["sections"] = [(_bare(lines), message, after) for lines, message, after in task["sections"]]
         task["callers"] = [(name, pid, _bare(lines)) for name, pid, lines in task["callers"]]
+    if "stored" in packed and _is_storing.get():
+        packed["exception"] = packed.pop("stored")
     if packed["cause"]:
-        packed["cause"] = without_variables(packed["cause"])
+        packed["cause"] = for_pickle(packed["cause"])
     return marshal.dumps(packed)  # type: ignore[arg-type]  # a TypedDict is a plain dict
 
 
@@ -280,7 +304,9 @@ def _pack(
     pickled: bytes,
     task: _FailedTask | None = None,
     sections: Sequence[Section] = (),
+    *,
     cause: bytes = b"",
+    stored: bytes | None = None,
 ) -> bytes:
     frames: Sequence[Frame | SourceLine] = error.frames if type(error) is TaskTimeoutError else ()
     for section in sections:
@@ -297,6 +323,8 @@ def _pack(
     packed = _PackedError(
         type_name=name, message=message, frames=places, exception=pickled, task=task, cause=cause
     )
+    if stored is not None:
+        packed["stored"] = stored
     return marshal.dumps(packed)  # type: ignore[arg-type]  # a TypedDict is a plain dict
 
 
@@ -340,6 +368,25 @@ def _pack_cause(error: BaseException) -> bytes:
         return data
     except Exception:
         return b""  # only the text arrives
+
+
+def _pack_stored(error: BaseException) -> bytes | None:
+    """Return the pickle of an exception for the disk, or None if that is its usual pickle.
+
+    The worker makes it, because the process that saves the error may be unable to load its class.
+    """
+    from rustray._base.errors.stored_exceptions import plain_data
+
+    try:
+        plain = plain_data(error)
+        if plain is error:
+            return None
+        with storing():
+            data = _dumps(plain)
+        pickle.loads(data)
+        return data
+    except Exception:
+        return b""  # only the text is saved
 
 
 def _dumps(value: object) -> bytes:

@@ -45,7 +45,9 @@ def create_exception[E: BaseException](kind: type[E], state: ExceptionState) -> 
     members = _members(kind)
     for name, value in state.members.items():
         try:
-            members[name].__set__(error, value)
+            # An empty member of a built-in class reads as None. With a real None, an OSError would print it.
+            if value is not None or getattr(error, name, ...) is not None:
+                members[name].__set__(error, value)
         except AttributeError, TypeError:
             continue  # read-only, such as ExceptionGroup.exceptions: __new__ has set it from the args
     error.__dict__.update(state.attributes)
