@@ -46,7 +46,7 @@ from rustray._integrations.cloudpickle import (
     track,
 )
 from rustray._integrations.registry import check_class, integration
-from rustray._pickling import modules
+from rustray._pickling import modules, stale_classes
 from rustray._pickling.annotations import add_class_annotations
 from rustray._pickling.class_states import (
     GENERATED,
@@ -392,6 +392,8 @@ def _digest(value: object) -> bytes:
 def _unpack(identity: str, revision: int, packed: bytes) -> type:
     cls: type | None = by_identity.get(identity)
     if cls is not None:
+        if (present := stale_classes.present_class(cls)) is not cls:
+            return present
         received = _received.get(cls)
         if received is None:
             return cls
@@ -405,6 +407,8 @@ def _unpack(identity: str, revision: int, packed: bytes) -> type:
 def _find_or_make(identity: str, make: Callable[..., type], arguments: tuple[object, ...]) -> type:
     cls: type | None = by_identity.get(identity)
     if cls is not None:
+        if (present := stale_classes.present_class(cls)) is not cls:
+            return present
         if make is _make_class:
             _follow_bases(cls, typing.cast(tuple[object, ...], arguments[2]))
         return cls
@@ -445,13 +449,22 @@ def _resolve_inherited(cls: type, changed: dict[str, Any]) -> None:
 
 @stable_name("update_class")
 def _update(cls: type, arrived: _Copy) -> None:
-    revision, versions, state = arrived
     received = _received.get(cls)
     # The process that has defined a class has no record.
     if received is None or _is_withheld(cls, arrived) or received.is_pinned:
         return
+    is_newly_stale = cls not in stale_classes.stale and stale_classes.is_stale(cls, arrived.state)
+    if is_newly_stale and received.revision >= 0:
+        return  # this is the present class, which a remote cell has defined
     if (updates := _updates.get()) is not None:
         updates.append(Update(cls, arrived))
+    _apply(cls, received, arrived)
+    if is_newly_stale:
+        stale_classes.add(cls)
+
+
+def _apply(cls: type, received: _Received, arrived: _Copy) -> None:
+    revision, versions, state = arrived
     with _lock:
         if not received.is_ordered:
             _reset(cls, received, state)

@@ -11,7 +11,8 @@ from __future__ import annotations
 import pickle
 import re
 import sys
-from collections.abc import Iterable
+import threading
+from collections.abc import Sequence
 from io import BytesIO
 from types import CodeType
 from typing import Any
@@ -26,6 +27,8 @@ _NAMES = 8
 _VARIABLES = 9
 FILE_NAME = 10
 _FREE_VARIABLES = 16
+
+_SUBSTITUTE = "<stored code of "
 
 # One pattern with `|` would take longer than the unpickling, and `in` cannot search a memoryview.
 _CODE = re.compile(b"\x08CodeType")
@@ -70,10 +73,14 @@ def make_code(python: str, *arguments: Any) -> CodeType:
     inner = _generated_source(file, name, arguments[_NAMES], arguments[_VARIABLES])
     if inner is None or cells:
         inner = f"def inner(*args, **kwargs): raise RuntimeError({message!r}); ({cells})"
-    code = compile(f"def outer({cells}):\n    {inner}", f"<stored code of {file}>", "exec")
+    code = compile(f"def outer({cells}):\n    {inner}", f"{_SUBSTITUTE}{file}>", "exec")
     for _depth in range(2):
         code = next(constant for constant in code.co_consts if isinstance(constant, CodeType))
     return code.replace(co_name=name, co_qualname=qualname)
+
+
+def is_substitute(code: CodeType) -> bool:
+    return code.co_filename.startswith(_SUBSTITUTE)
 
 
 def _generated_source(file: str, name: str, names: tuple[str, ...], variables: tuple[str, ...]) -> str | None:
@@ -108,8 +115,30 @@ class Unpickler(pickle.Unpickler):
         return found
 
 
-def loads(data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
+class _Repetitions(threading.local):
+    requested = 0
+
+
+_repetitions = _Repetitions()
+
+
+def load_again() -> None:
+    """Let each running `loads` of this thread discard its result, and begin again."""
+    _repetitions.requested += 1
+
+
+def loads(data: bytes | memoryview, buffers: Sequence[Any] = ()) -> Any:
     """Do the same as `pickle.loads`, for a pickle that may come from the disk."""
-    if _CODE.search(data) or _DATACLASS.search(data):
-        return Unpickler(BytesIO(data), buffers=buffers).load()
-    return pickle.loads(data, buffers=buffers)
+    while True:
+        requested = _repetitions.requested
+        try:
+            if _CODE.search(data) or _DATACLASS.search(data):
+                value = Unpickler(BytesIO(data), buffers=buffers).load()
+            else:
+                value = pickle.loads(data, buffers=buffers)
+        except Exception:
+            if _repetitions.requested == requested:
+                raise
+        else:
+            if _repetitions.requested == requested:
+                return value
