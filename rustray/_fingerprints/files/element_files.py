@@ -111,6 +111,10 @@ class FileWrites(NamedTuple):
     files: dict[str, tuple[Write, bytes | None]]
     tables: Mapping[Table, bool] = {}
 
+    @property
+    def adds_rows(self) -> bool:
+        return bool(self.tables) or any(write is Write.APPENDED for write, _seen in self.files.values())
+
 
 class ElementFiles:
     """The files that one element has used so far.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import marshal
 import os
 import sys
@@ -32,6 +33,7 @@ from rustray._fingerprints.values.comparison import (
     name_of,
     names_for,
 )
+from rustray._fingerprints.values.older_pythons import OlderHasher, with_present_getters
 from rustray._fingerprints.values.parts import PartHasher, Unread
 from rustray._fingerprints.values.setup_keys import add_setup
 from rustray._fingerprints.values.texts import MAX_PATH, Strings
@@ -202,10 +204,17 @@ class Fingerprint:
             self.possible_outputs = whole.strings
             self.strings = self._declared.paths
         hasher_class = _LoopInputHasher if subject.is_loop else _InputHasher
-        self._inputs = hasher_class(options.cache, skipped, subject.unread)
+        self._new_input_hasher = functools.partial(hasher_class, options.cache, skipped, subject.unread)
+        self._inputs = self._new_input_hasher()
+        self._field_getters = whole.field_getters
+
+    def hash_inputs_as(self, python: str) -> None:
+        """Give later inputs the keys that they had in one of the `OLDER_PYTHONS`. "" means the present keys."""
+        self._inputs = self._new_input_hasher(python=python)
 
     def compare(self, saved: Parts) -> Verdict:
         """Compare the `variables` of a saved run with the present ones. Their names become `ignorable`."""
+        saved = with_present_getters(saved, self.variables, self._field_getters)
         self.ignorable.update(
             name_of(part) for part, digest in saved.items() if self.variables.get(part) != digest
         )
@@ -333,8 +342,11 @@ def input_hash(value: object) -> bytes:
 class _InputHasher(ValueHasher):
     """Hashes inputs. The code in them, such as their class, is hashed only once."""
 
-    def __init__(self, with_versions: bool, ignore: Ignore, unread: Unread | None = None) -> None:
+    def __init__(
+        self, with_versions: bool, ignore: Ignore, unread: Unread | None = None, python: str = ""
+    ) -> None:
         super().__init__({})
+        self._python = python
         self._ignore = ignore
         self._unread = unread
         self._with_versions = with_versions
@@ -355,6 +367,10 @@ class _InputHasher(ValueHasher):
     def _add_code(self, value: FunctionType | type | ModuleType) -> None:
         if id(value) not in self._code:
             hasher = PartHasher(self._with_versions, {}, self._ignore, self._unread)
+            if self._python:
+                hasher = OlderHasher(
+                    self._python, with_versions=self._with_versions, ignore=self._ignore, unread=self._unread
+                )
             hasher.add("the input", value)
             whole = hasher.finish()
             variables = sha256(ascii(sorted(hasher.variables.items())).encode()).digest()

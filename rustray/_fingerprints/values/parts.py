@@ -12,7 +12,7 @@ import inspect
 import os
 import re
 import sys
-from collections import Counter, deque
+from collections import Counter, deque, namedtuple
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from hashlib import sha256
 from types import CellType, CodeType, FunctionType, MethodType, ModuleType
@@ -61,6 +61,7 @@ _FROM_FIELDS = {
 _IGNORED = GENERATED | {"__doc__", "__static_attributes__"}
 _IMMUTABLE = 1 << 8
 """The flag of compiled classes (Py_TPFLAGS_IMMUTABLETYPE)."""
+FIELD_GETTER = type(vars(namedtuple("Row", "field"))["field"])
 _ADDRESS = re.compile(r" at 0x\w+")
 
 
@@ -105,6 +106,8 @@ class PartHasher(ValueHasher):
         The names that the cached properties of variables have, or will have.
     libraries
         The top-level names of the modules that the code uses, except its own Python modules.
+    field_getters
+        The parts that stand for a field of a named tuple, with their values.
     """
 
     def __init__(
@@ -120,6 +123,7 @@ class PartHasher(ValueHasher):
         self.libraries: set[str] = set()
         self.ignorable: set[str] = set()
         self.cached_properties: set[str] = set()
+        self.field_getters: dict[str, object] = {}
         self._ignore = ignore
         self._with_versions = with_versions
         self._waiting: deque[tuple[str, object, bool]] = deque()
@@ -303,7 +307,10 @@ class PartHasher(ValueHasher):
             shown = f"{owner.__name__}.{name}"
         title = f"`{_qualified(owner.__module__, shown)}`\nof {owner.__qualname__}"
         if self.counts(title):  # an ignored attribute may also be missing
-            self._write(name, self._add_variable(title, value, (id(owner), "attribute", name), is_code))
+            part = self._add_variable(title, value, (id(owner), "attribute", name), is_code)
+            self._write(name, part)
+            if type(value) is FIELD_GETTER and not is_code:
+                self.field_getters[part] = value
 
     def _add_seed(self, seed: object) -> None:
         # This part has no name for `ignore`, because the addresses in a saved run have the seeds too.

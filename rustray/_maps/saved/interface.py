@@ -47,6 +47,11 @@ class PlannedWrites(NamedTuple):
     has_appends: bool = False
     shares_appends: bool = False
 
+    @property
+    def outlive_kernel(self) -> bool:
+        """Whether the loop adds to a file or a database, so that a repeated write would be there twice."""
+        return self.has_appends or self.has_database or bool(self.files)
+
 
 NO_RUN = "There was no earlier failed or stopped run to resume."
 LEFT_OUT = (
@@ -157,6 +162,8 @@ class NewHashes:
         Whether the driver has received SIGTERM, so that the owner must save all finished values at once.
     holds
         Whether the cell of this successful loop has failed, so that the owner must save and hold the run.
+    adds_rows
+        Whether the writes of this loop outlive its kernel, so that the owner must create the run's folder.
     """
 
     identity: Identity | None = None
@@ -166,6 +173,7 @@ class NewHashes:
     exhausted: Collection[str] | None = None
     saves_now: bool = False
     holds: bool = False
+    adds_rows: bool = False
 
 
 class WatchedFiles(NamedTuple):

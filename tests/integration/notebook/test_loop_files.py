@@ -346,3 +346,25 @@ def test_random_loops_give_the_files_of_a_plain_loop_or_an_error(
             assert shown.value == plain, cell
             accepted += 1
     assert accepted >= 5
+
+
+def test_resume_adds_no_row_twice_after_a_refusal(notebook: Notebook, name: str, tmp_path: Path) -> None:
+    cell = loop('add("rows", x)')
+    assert "--unordered rows" in run(notebook, f"--name {name}", cell).text["stderr"]
+    before = (tmp_path / "rows").read_text()
+    options = f"--name {name} --unordered rows --resume"
+    assert "would add rows twice: the finished iterations are in rows" in run(notebook, options, cell).error
+    assert (tmp_path / "rows").read_text() == before
+    (tmp_path / "rows").unlink()
+    for runs in 1, 2:  # after a success, the refused run no longer counts
+        assert run(notebook, options, cell).error == ""
+        assert sorted((tmp_path / "rows").read_text().split()) == sorted(runs * "012345")
+
+
+def test_a_loop_that_has_failed_before_its_first_row_resumes(
+    notebook: Notebook, name: str, tmp_path: Path
+) -> None:
+    (tmp_path / "rows").write_text("x y\n")
+    run(notebook, f"--name {name}", loop(APPENDS["with"]), bad=range(6))
+    assert run(notebook, f"--name {name} --resume", loop(APPENDS["with"])).error == ""
+    assert (tmp_path / "rows").read_text().split()[::2] == list("x012345")

@@ -23,7 +23,7 @@ from rustray._cluster.consensus.snapshot import pack_snapshot, read_snapshot
 from rustray._file_sync.file_server import ProjectFileServer
 from rustray.errors import ActorDiedError, TaskError, TaskTimeoutError
 from tests.conftest import folder_until_exit
-from tests.support import WAIT_S, rustray_command
+from tests.support import ROOT, WAIT_S, rustray_command
 from tests.support.notebook import Notebook
 from tests.unit.file_sync.node import Node
 
@@ -72,7 +72,7 @@ def test_durable_values(frozen: Path) -> None:
         ((config, pair),) = rustray.get("by_config").items()
         assert (config.n, pair.tag, pair.y) == (1, "a", 2)
         check_code(frozen, config.doubled, 2)
-        check_code(frozen, lambda: repr(config), "Config(n=1)")
+        assert (repr(config), repr(pair)) == ("Config(n=1)", "Pair(tag='a', y=2)")
         check_code(frozen, lambda: rustray.get("function")(2), 6)
         check_code(frozen, lambda: rustray.get(rustray.get("task").remote(3)), 9)
         error = rustray.get("error")
@@ -98,7 +98,6 @@ def test_the_table_of_each_failed_loop(frozen: Path) -> None:
 
 
 def test_each_failed_loop_resumes(frozen: Path) -> None:
-    """With another Python, a loop may refuse its values or compute them again. It must not crash or mix them up."""
     cells = json.loads((frozen / "cells.json").read_text())
     kept = [("old", 3), ("old", 6), ("new", 1)]
     results = {}
@@ -108,13 +107,19 @@ def test_each_failed_loop_resumes(frozen: Path) -> None:
             shown = notebook.run(cell.replace("6 // n", "6 // (n or 6)").replace("'old'", "'new'"))
             results[name] = shown.error or notebook.run("print(rows); del rows").text["stdout"].strip()
             print(name, shown.text, shown.cards)  # pytest shows the reasons after a failure
-    if is_same_python(frozen):
-        assert results == dict.fromkeys(cells, str(kept))
-    else:
-        computed = {
-            text.replace("old", "new") for text in results.values() if not text.startswith("ResumeError")
-        }
-        assert computed == {str(kept).replace("old", "new")}
+    assert results == dict.fromkeys(cells, str(kept))
+
+
+@pytest.mark.parametrize("frozen", [ROOT / "tests/data_folders/frozen/0.12.0.zip"], indirect=True)
+def test_changed_inputs_of_an_older_python_are_computed_again(frozen: Path) -> None:
+    cells = json.loads((frozen / "cells.json").read_text())
+    with contextlib.closing(Notebook()) as notebook:
+        assert not notebook.run(cells["start"]).error
+        # The run that fails again must be resumed too.
+        cell = cells["map"].replace("Config(1)", "Config(3)")
+        assert "ZeroDivisionError" in notebook.run(cell.replace("'old'", "'second'")).error
+        notebook.run(cell.replace("6 // n", "6 // (n or 6)").replace("'old'", "'new'"))
+        assert notebook.run("rows").value == str([("old", 3), ("second", 2), ("new", 1)])
 
 
 def test_undelivered_files(frozen: Path, monkeypatch: pytest.MonkeyPatch) -> None:

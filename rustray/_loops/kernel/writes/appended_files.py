@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import PurePath
 
 from rustray._fingerprints.files.element_files import short_path, size_of
@@ -16,9 +16,13 @@ from rustray._storage.durable.runs import AppendedRows
 
 
 class AppendedFiles:
-    """The files of one run. `earlier` has the rows that earlier attempts have written. Resume fills it later."""
+    """The files of one run. `earlier` has the rows that earlier attempts have written. Resume fills it later.
 
-    def __init__(self, earlier: Mapping[str, AppendedRows]) -> None:
+    `on_new_file` is called with the path and the size of each file, before the run first writes to it.
+    """
+
+    def __init__(self, earlier: Mapping[str, AppendedRows], on_new_file: Callable[[str, int], None]) -> None:
+        self._on_new_file = on_new_file
         self._earlier = earlier
         self._sizes_before: dict[str, int] = {}
         self._folder: tempfile.TemporaryDirectory[str] | None = None
@@ -35,6 +39,7 @@ class AppendedFiles:
             return type(given)(os.path.join(self._folder.name, path.replace("/", "_")))
         if path not in self._sizes_before:
             self._sizes_before[path] = earlier.size_before if earlier else size_of(path)
+            self._on_new_file(path, self._sizes_before[path])
         return given
 
     def record(self, iterations: int) -> dict[str, AppendedRows]:

@@ -21,6 +21,7 @@ from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.map_owner import saved_runs_of
 from rustray._client.session import current_or_none
 from rustray._loops.kernel.writes.appended_files import AppendedFiles
+from rustray._loops.kernel.writes.first_writes import FirstWrites
 from rustray._loops.kernel.writes.phases import Event, Phase
 from rustray._loops.kernel.writes.replay import EarlierRun, Replay, RunWrites, rows_of
 from rustray._loops.kernel.writes.second_run import is_result, unwritten_with_files
@@ -72,8 +73,11 @@ class Writes:
         assert isinstance(replay, Replay)
         self._replays.add(state, replay)
         state.loop.use_originals(replay.originals)
+        replay.footprint.first_writes = FirstWrites(state.run_id)
         if replay.plan.has_appends:
-            replay.footprint.files = AppendedFiles(state.loop.earlier_rows)
+            replay.footprint.files = AppendedFiles(
+                state.loop.earlier_rows, replay.footprint.first_writes.add_file
+            )
         state.loop.can_write_later = not replay.start.needs_block
         if replay.status.phase is Phase.WAITING:
             state.loop.memory_advice = WAITING.format(change=replay.status.needed_change)
@@ -89,6 +93,10 @@ class Writes:
             elif warning := self._postpone(is_refused=state.report.status is Status.REFUSED):
                 state.set_resume_hint(state.resume_hint._replace(advice=[*state.resume_hint.advice, warning]))
         finally:
+            if state.report.status is Status.REFUSED and (
+                first_writes := self._replay.footprint.first_writes
+            ):
+                first_writes.add_files_of_workers(state.loop.files.values())
             # A later line of the cell may fail. Then resume also needs the rows of a success.
             is_over = state.is_success and not self._replay.footprint.files
             if not (self._replay.is_in_background or is_over or state.report.status is Status.LEFT):

@@ -25,6 +25,7 @@ from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
 from rustray._loops.kernel.notes.slow_lines import LineTimes, ordered_lines, watching
 from rustray._loops.kernel.writes.appended_files import AppendedFiles
 from rustray._loops.kernel.writes.file_order import OrderedFiles
+from rustray._loops.kernel.writes.first_writes import FirstWrites
 from rustray._loops.kernel.writes.ordered import OrderedLines
 from rustray._loops.kernel.writes.originals import Originals
 from rustray._loops.kernel.writes.phases import Event, Obstacle, Phase, WriteState
@@ -125,6 +126,8 @@ class Footprint:
         Whether it has passed an iteration without a result.
     files
         The files with fixed paths to which the body appends, if it has any.
+    first_writes
+        The record on the disk, for a run that this kernel has started.
     """
 
     iterations: int = 0
@@ -134,6 +137,7 @@ class Footprint:
     before: Written | None = None
     has_gap: bool = False
     files: AppendedFiles | None = None
+    first_writes: FirstWrites | None = None
 
 
 class Start(NamedTuple):
@@ -387,6 +391,8 @@ class Replay(RunWrites):
             )
             self._attempt = _Attempt.of(kernel, rows)
             self._note_lengths(data, space)
+            if self.footprint.first_writes is not None:
+                self.footprint.first_writes.begin(self.planned(space))
         self._attempt.compare = self._attempt.compare or self._comparison(rows.state, data, space)
         return self._attempt
 

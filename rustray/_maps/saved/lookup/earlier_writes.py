@@ -6,7 +6,7 @@ the earlier attempt, and if the loop still has these inputs and these lines.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from rustray._fingerprints.files.element_files import size_of
 from rustray._maps.saved.interface import PlannedWrites
@@ -32,13 +32,17 @@ def objections_to_writes(
     if planned.has_appends and written is None:  # its kernel was killed
         objections["the finished iterations may be in the files to which the loop appends"] = WRITES_AGAIN
     if written and written.iterations:
-        places = [f"the file of `{name}`" for name in _longer(planned.files, written.files)]
-        places += [path for path in written.appended if path not in written.rows]
-        if planned.has_database:
-            places.append("the database")
-        for place in places:
-            objections[f"the finished iterations are in {place} already"] = WRITES_AGAIN
+        paths = [path for path in written.appended if path not in written.rows]
+        objections |= objections_to_rows(planned, written, paths)
     return objections
+
+
+def objections_to_rows(planned: PlannedWrites, written: Written, paths: Iterable[str] = ()) -> dict[str, str]:
+    """Return the objections for these paths, and for the open files and the database that an attempt has written."""
+    places = [*(f"the file of `{name}`" for name in _longer(planned.files, written.files)), *paths]
+    if planned.has_database:
+        places.append("the database")
+    return {f"the finished iterations are in {place} already": WRITES_AGAIN for place in places}
 
 
 def present_rows(written: Written | None) -> dict[str, AppendedRows]:
