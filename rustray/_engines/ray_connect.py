@@ -6,20 +6,17 @@ import contextlib
 import logging
 import os
 import signal
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import psutil
 import ray
 
+from rustray._api.engine_addresses import is_in_ray_job
 from rustray._base import errors, logs
-from rustray._base.runtime_env.listing import IGNORE_FILE, KEYS, read_rules
 from rustray._base.system.programs import send_signal
-from rustray._base.system.watch import FolderWatch
-from rustray._engines import ray_package, unsupported
+from rustray._engines import ray_package, ray_uploads, unsupported
 from rustray._engines.ray_engine import RayEngine
-from rustray._file_sync.folders import UNDECIDED, Root
-from rustray._file_sync.outer_files import ProjectScanner
 
 START_ATTEMPTS = 3
 WORKER_START_S = 600
@@ -50,24 +47,8 @@ def connect(address: str, options: Mapping[str, Any]) -> RayEngine:
     return RayEngine(is_borrowed=is_borrowed)
 
 
-def _without_credentials(env: Mapping[str, Any]) -> dict[str, Any]:
-    """Ray uploads a `working_dir` itself, and does not read `.rustrayignore`. Raises RuntimeEnvSetupError."""
-    top = os.path.abspath(env["working_dir"]) if "working_dir" in env else ""
-    if not os.path.isdir(top):
-        return dict(env)
-    excludes = tuple(env.get("excludes", ()))
-    with contextlib.closing(FolderWatch()) as watch:
-        listing = ProjectScanner(watch).scan([Root(top, "", excludes, is_named=True)])
-    for path, (_stamp, note) in listing.items():
-        if note.startswith(UNDECIDED):
-            raise errors.RuntimeEnvSetupError(f"{path} {note}.")
-    own = [line for _folder, text in read_rules(top, IGNORE_FILE) for line in text.splitlines()]
-    return {**env, "excludes": [*excludes, *own, *sorted(KEYS)]}
-
-
 def _init(address: str, options: Mapping[str, Any]) -> None:
     given: dict[str, object] = {
-        "runtime_env": dict(options.get("runtime_env") or {}),
         "namespace": options.get("namespace"),
         "log_to_driver": False,
         "configure_logging": False,
@@ -80,8 +61,24 @@ def _init(address: str, options: Mapping[str, Any]) -> None:
         if new.pop("object_spilling_directory", None):
             raise unsupported(RayEngine, "The option object_spilling_directory")
         given |= {**new, "include_dashboard": False}
-    if address != "local":
-        given["runtime_env"] = _without_credentials(options.get("runtime_env") or {})
+    with _uploads(address, options.get("runtime_env") or {}) as env:
+        _call_init(address, given | {"runtime_env": dict(env)})
+
+
+@contextlib.contextmanager
+def _uploads(address: str, env: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
+    """Yield the `runtime_env` for a `ray.init` in this block. Raises RuntimeEnvSetupError."""
+    with contextlib.ExitStack() as stack:
+        is_client = address.startswith("ray://")
+        # The folder of a job is on its cluster already, and its workers may need uv.
+        if is_client or not is_in_ray_job():
+            stack.enter_context(ray_uploads.without_uv_hook())
+            if address != "local" and not is_client:  # a Ray Client calls no hook of the user
+                env = stack.enter_context(ray_uploads.with_users_hook(env))
+        yield env if address == "local" else stack.enter_context(ray_uploads.filtered(env))
+
+
+def _call_init(address: str, given: Mapping[str, object]) -> None:
     log = logging.getLogger("ray")
     level = log.level
     log.setLevel(logging.ERROR)  # Ray would fill the first cell of the notebook with lines about its packages

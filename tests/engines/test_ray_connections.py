@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -58,3 +59,63 @@ def test_a_submitted_job_uses_its_cluster(python: Python, tmp_path: Path) -> Non
         ran = subprocess.run(command, capture_output=True, text=True)
     assert "in Ray: [True]" in ran.stdout, ran.stdout + ran.stderr
     assert "RustRay uses the Ray cluster of this job" in ran.stdout
+
+
+LISTS_UPLOADS = """
+import os, sys, rustray
+
+def names(sessions):
+    return sorted(
+        name
+        for folder, _folders, files in os.walk(sessions)
+        for name in files
+        if "working_dir_files" in folder or "py_modules_files" in folder
+    )
+
+rustray.init(sys.argv[1])
+print("uploaded:", *rustray.map(names, sys.argv[2:], progress=False)[0])
+"""
+HOOK = """
+def add_folders(env):
+    return {**(env or {}), "working_dir": ".", "py_modules": ["package"]}
+"""
+
+
+def test_ray_gets_only_the_files_that_have_passed_our_filter(
+    python: Python, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    uv = pytest.importorskip("uv").find_uv_bin()
+    for name, value in (RAY_SETTINGS | {"UV_OFFLINE": "1"}).items():
+        monkeypatch.setenv(name, value)
+    project = tmp_path / "project"
+    files = {
+        "main.py": LISTS_UPLOADS,
+        "hook.py": HOOK,
+        ".env": "KEY=made-up",
+        ".rustrayignore": "patients.csv\n.env\n",
+        "patients.csv": "made,up",
+        "package/__init__.py": "",
+        "package/.rustrayignore": "patients.csv\n",
+        "package/patients.csv": "made,up",
+        "../.aws/config": "made up",
+    }
+    for name, text in files.items():
+        (project / name).parent.mkdir(parents=True, exist_ok=True)
+        (project / name).write_text(text)
+    (project / "settings").symlink_to("../.aws/config")
+
+    with ray_head(python, tmp_path / "log", cpus=1) as cluster:
+
+        def uploaded(address: str, *start: str) -> set[str]:
+            sessions = f"/tmp/r{os.getpid()}-{cluster.head.partition(':')[2]}"
+            command = [*start, "main.py", address, sessions]
+            ran = subprocess.run(command, cwd=project, capture_output=True, text=True, timeout=START_S)
+            assert "uploaded:" in ran.stdout, ran.stdout + ran.stderr
+            return set(ran.stdout.partition("uploaded:")[2].split())
+
+        for address in cluster.address, f"ray:{cluster.head}":
+            assert uploaded(address, uv, "run", "--no-project", "--python", sys.executable, "python") == set()
+        monkeypatch.setenv("RAY_RUNTIME_ENV_HOOK", "hook.add_folders")
+        names = uploaded(f"ray:{cluster.head}", sys.executable)
+    assert {"main.py", "__init__.py"} <= names
+    assert not names & {".env", "patients.csv", "settings"}
