@@ -22,14 +22,8 @@ import time
 from collections.abc import Callable
 from types import CodeType, FrameType
 
-_TRANSPARENT = sys.stdlib_module_names | {
-    "IPython",
-    "comm",
-    "ipykernel",
-    "jupyter_client",
-    "traitlets",
-    "zmq",
-}
+KERNEL_LIBRARIES = frozenset({"IPython", "comm", "ipykernel", "jupyter_client", "traitlets", "zmq"})
+_TRANSPARENT = sys.stdlib_module_names | KERNEL_LIBRARIES
 _WAITING_PACKAGES = (
     "rustray._cli.",
     "rustray._cluster.deploy.",

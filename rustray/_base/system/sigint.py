@@ -23,7 +23,12 @@ from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, Method
 from typing import Any
 
 from rustray._base import patches
-from rustray._base.system.interrupts import is_bookkeeping, is_interruptible, is_uninterruptible
+from rustray._base.system.interrupts import (
+    KERNEL_LIBRARIES,
+    is_bookkeeping,
+    is_interruptible,
+    is_uninterruptible,
+)
 
 Handler = Callable[[int, FrameType | None], object]
 
@@ -52,7 +57,7 @@ class _Gate:
         if _counts_presses or not _postponed:
             _postponed.append(self.handler)
         # A thread that waits for a lock also stands at the start of a block. A third press ends that wait.
-        is_safe = len(_postponed) > 2 or not _is_entering_own_block(frame)
+        is_safe = len(_postponed) > 2 or not _is_entering_block(frame)
         if (is_safe and _is_due(frame)) or not _watch(frame):
             _deliver(frame)
 
@@ -102,15 +107,18 @@ def _is_due(frame: FrameType | None) -> bool:
     return len(_postponed) > 1 or is_interruptible(frame)
 
 
-def _is_entering_own_block(frame: FrameType | None) -> bool:
-    """Return whether an exception in this frame would skip the `__exit__` of one of RustRay's `with` statements.
+def _is_entering_block(frame: FrameType | None) -> bool:
+    """Return whether an exception here would skip the `__exit__` of a `with` block of RustRay or the kernel.
 
-    Python 3.14 runs signal handlers between `__enter__` and the block (CPython issue 148874, seen in 3.14.8).
+    Python 3.14 runs signal handlers between `__enter__` and the block (CPython issue 148874, seen in 3.14.8). If that
+    leaves the lock of IPython's history taken, each later cell hangs. Other code is not protected, because a thread
+    that waits for a lock stands at the same instruction, and must be interrupted.
     """
     if sys.version_info[:2] != (3, 14) or frame is None:
         return False
-    is_own = str(frame.f_globals.get("__name__")).startswith("rustray.")
-    return is_own and opname[frame.f_code.co_code[frame.f_lasti - 2]] == "LOAD_SPECIAL"  # two bytes each
+    package = str(frame.f_globals.get("__name__")).partition(".")[0]
+    previous_opcode = frame.f_code.co_code[frame.f_lasti - 2]  # an instruction has two bytes
+    return (package == "rustray" or package in KERNEL_LIBRARIES) and opname[previous_opcode] == "LOAD_SPECIAL"
 
 
 def _deliver(frame: FrameType | None) -> None:

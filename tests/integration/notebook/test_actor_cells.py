@@ -157,7 +157,7 @@ def test_a_call_after_the_stop_leaves_other_calls_alone(
     assert notebook.run("rustray.get([ref, later])").value == "[None, 1]"
 
 
-def test_a_cell_has_the_default_handler_until_it_submits_a_task(notebook: Notebook) -> None:
+def test_a_cell_sees_the_default_handler(notebook: Notebook) -> None:
     notebook.run(TRAINER.format(""))
     shown = notebook.run("import signal\nsignal.getsignal(signal.SIGINT) is signal.default_int_handler")
     assert shown.value == "True"

@@ -129,12 +129,16 @@ def test_a_repeated_signal_of_a_worker_waits_too() -> None:
     assert steps == ["ours"]
 
 
-@pytest.mark.parametrize("presses", [1, 2])
-def test_no_lock_of_ours_stays_taken(presses: int) -> None:
+@pytest.mark.parametrize(
+    ("module", "presses"),
+    [("rustray._client.own", 1), ("rustray._client.own", 2), ("IPython.core.history", 1)],
+)
+def test_no_lock_of_ours_or_of_the_kernel_stays_taken(module: str, presses: int) -> None:
     """Python 3.14 runs signal handlers between `__enter__` and the block."""
     spin = own(
         f"{'@interrupts.interruptible' * (presses == 1)}\ndef made(lock, start):\n"
-        " start()\n while True:\n  with lock: pass"
+        " start()\n while True:\n  with lock: pass",
+        __name__=module,
     )
     on_timer = own(
         "def made(_number, frame):\n if presses == 2 and not sigint._postponed: gate(2, frame)\n gate(2, frame)",
