@@ -4,13 +4,15 @@ These are type parameters and `type` statements (PEP 695), annotations (PEP 649)
 (PEP 810, Python 3.15). cloudpickle drops them, or fails.
 
 A lazy import stays lazy. The sender evaluates the other parts.
-An annotation or type may use a name that exists only for type checkers. Then its error is
-sent, and the receiver raises the error when code asks for the value, as plain Python does.
+An annotation or type may use a name that exists only for type checkers, or only later. Then its error is
+sent, and the receiver raises the error when code asks for the value, as plain Python does. For an annotation, it first
+looks whether its module has got that name.
 """
 
 from __future__ import annotations
 
 import annotationlib
+import contextlib
 import copy
 import functools
 import inspect
@@ -61,16 +63,40 @@ def lazy_signature(function: Callable[..., object], follow_wrapped: bool = True)
 
 @stable_name("Annotate")
 class Annotate:
-    """The `__annotate__` of a function or class that has arrived. It returns what the sender has evaluated."""
+    """The `__annotate__` of a function or class that has arrived. It returns what the sender has evaluated.
 
-    def __init__(self, outcomes: dict[int, _Outcome]) -> None:
+    Names that the sender has not found are looked up in the `module`.
+    """
+
+    _module = ""
+
+    def __init__(self, outcomes: dict[int, _Outcome], module: str = "") -> None:
         self._outcomes = outcomes
+        if isinstance(outcomes[Format.VALUE].error, NameError):
+            self._module = module
 
     def __call__(self, format: int, /) -> Mapping[str, object]:
+        if format != Format.STRING and (module := sys.modules.get(self._module)) is not None:
+            with contextlib.suppress(NameError):  # then the sender's outcome holds
+                references = self._outcomes[Format.FORWARDREF].get()
+                return {name: _resolved(value, vars(module)) for name, value in references.items()}
         if format in self._outcomes:
             return dict(self._outcomes[format].get())
         values = self._outcomes[Format.VALUE].get()
         return annotationlib.annotations_to_string(values) if format == Format.STRING else dict(values)
+
+
+def _resolved(annotation: object, variables: dict[str, Any]) -> object:
+    """Evaluate the forward references in an annotation. Raises NameError."""
+    if not _has_reference(annotation):
+        return annotation  # `get_type_hints` would also evaluate strings, and replace None
+    holder: Any = types.SimpleNamespace(__annotations__={"value": annotation})
+    return typing.get_type_hints(holder, variables, include_extras=True)["value"]
+
+
+def _has_reference(annotation: object) -> bool:
+    parts = annotation if type(annotation) is list else typing.get_args(annotation)
+    return isinstance(annotation, annotationlib.ForwardRef) or any(map(_has_reference, parts))
 
 
 def _outcomes(evaluate: Callable[[Format], object]) -> dict[int, _Outcome]:
@@ -82,7 +108,7 @@ def _outcomes(evaluate: Callable[[Format], object]) -> dict[int, _Outcome]:
 
 def _annotate_of(owner: type | types.FunctionType) -> Annotate | None:
     outcomes = _outcomes(lambda format: annotationlib.get_annotations(owner, format=format))
-    return None if outcomes[Format.VALUE] == ({}, None) else Annotate(outcomes)
+    return None if outcomes[Format.VALUE] == ({}, None) else Annotate(outcomes, owner.__module__)
 
 
 def _reduce_reference(reference: Any) -> Reduced:
@@ -103,7 +129,8 @@ def reduce_annotate(function: types.FunctionType) -> Reduced | None:
     The code of such a function cannot be sent, because it refers to the whole namespace of its class.
     """
     if function.__code__.co_name == "__annotate__":
-        return Annotate, (_outcomes(functools.partial(annotationlib.call_annotate_function, function)),)
+        outcomes = _outcomes(functools.partial(annotationlib.call_annotate_function, function))
+        return Annotate, (outcomes, function.__module__)
     return None
 
 

@@ -246,3 +246,37 @@ def test_models_of_pydantic(tmp_path: Path) -> None:
         assert worker.run(use) == use()
         """,
     )
+
+
+def test_an_annotation_finds_a_class_that_the_receiver_defines_later(tmp_path: Path) -> None:
+    run_program(
+        tmp_path,
+        """
+        import annotationlib, dataclasses, functools, typing
+        def define():
+            @dataclasses.dataclass
+            class Tree:
+                leaf: Leaf
+                others: list[Leaf] | None
+                grow: typing.Callable[[Leaf], int]
+                note: "text"
+                nothing: None
+            @functools.cache
+            def plant(leaf: Leaf, size: int): ...
+            def checked(value: OnlyForCheckers): ...
+            return Tree, plant, checked
+        def fails(definition):
+            try:
+                annotationlib.get_annotations(definition)
+            except NameError:
+                return True
+        own, arrived = define(), worker.run(define)
+        assert all(map(fails, arrived))
+        class Leaf: ...
+        for mine, other in zip(own[:2], arrived):
+            assert other is not mine
+            assert annotationlib.get_annotations(other) == annotationlib.get_annotations(mine)
+        assert fails(arrived[2])
+        assert annotationlib.get_annotations(arrived[2], format=4) == {"value": "OnlyForCheckers"}
+        """,
+    )
