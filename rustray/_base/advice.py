@@ -10,6 +10,7 @@ import re
 import sys
 import warnings
 from collections.abc import Callable
+from typing import Any
 
 from rustray._base import patches
 
@@ -47,9 +48,15 @@ def advise(text: str, *, write: Callable[[str], object] | None = None) -> None:
             write(_line(text))
 
 
+def active_filters() -> list[Any]:
+    """Return the list of filters that Python applies now. With context-aware warnings, it is not `warnings.filters`."""
+    filters: list[Any] = warnings._get_filters()  # type: ignore[attr-defined]
+    return filters
+
+
 def is_hidden(text: str) -> bool:
     """Return whether a filter ignores this advice. `warnings` has no way to ask this without showing the text."""
-    for action, message, category, module, line_number in list(warnings.filters):
+    for action, message, category, module, line_number in list(active_filters()):
         is_for_this_place = _matches(module, _MODULE) and line_number == 0
         if issubclass(RustRayWarning, category) and _matches(message, text) and is_for_this_place:
             return action == "ignore"

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 import types
 import warnings
@@ -304,3 +305,21 @@ def test_a_byte_order_mark_does_not_hide_the_first_pattern(tmp_path: Path, name:
     (tmp_path / "work/patients.csv").touch()
     prepared = prepare(RuntimeEnv(working_dir=str(tmp_path / "work")), str(tmp_path / "session"))
     assert os.listdir(prepared["cwd"]) == [name]
+
+
+def test_the_filters_of_a_block_count_with_context_aware_warnings() -> None:
+    program = """if True:
+        import warnings
+        from rustray._base import advice, runtime_env
+        with warnings.catch_warnings(action="ignore"):
+            filters = runtime_env.warning_filters()
+            print(filters[0][0], advice.is_hidden("text"))
+            runtime_env.set_warning_filters([("error", *filters[0][1:])])
+            try:
+                warnings.warn("text")
+            except UserWarning:
+                print("raised")
+        print(advice.is_hidden("text"))
+    """
+    command = [sys.executable, "-X", "context_aware_warnings=1", "-c", program]
+    assert subprocess.check_output(command, text=True).split() == ["ignore", "True", "raised", "False"]

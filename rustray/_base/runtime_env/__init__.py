@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import ModuleType
 from typing import Any, TypedDict, TypeGuard, cast
 
+from rustray._base.advice import active_filters
 from rustray._base.errors import OptionError, RuntimeEnvSetupError
 from rustray._base.model.option_checks import plain, refused, unknown_name
 
@@ -362,7 +363,7 @@ def warning_filters() -> list[Filter]:
     """Return the filters of this process, in the order in which they are tried."""
     return [
         (action, _text(message), _name_of(category), _text(module), line)
-        for action, message, categories, module, line in warnings.filters
+        for action, message, categories, module, line in active_filters()
         for category in (categories if isinstance(categories, tuple) else (categories,))
     ]
 
@@ -382,7 +383,7 @@ def set_warning_filters(filters: Sequence[Filter]) -> None:
 
     `filterwarnings` would forget them at once. Then each batch of a map would show the same warning again.
     """
-    cast(list[object], warnings.filters)[:] = [
+    active_filters()[:] = [
         (action, _pattern(message, re.IGNORECASE), _category(category), _pattern(module), line)
         for action, message, category, module, line in filters
     ]
