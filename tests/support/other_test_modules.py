@@ -32,6 +32,8 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 def own_test_module(request: pytest.FixtureRequest) -> Generator[None]:
     local = request.session.stash[HIDDEN][request.module]
     sys.modules[local.name] = local.module
+    package, _dot, name = local.name.rpartition(".")
+    setattr(sys.modules[package], name, local.module)
     modules.recorded[local.name] = local
     baseline.add_modules([local], leftovers={})
     yield
@@ -41,3 +43,6 @@ def own_test_module(request: pytest.FixtureRequest) -> Generator[None]:
 
 def _hide(local: LocalModule) -> None:
     del sys.modules[local.name], modules.recorded[local.name]
+    # Otherwise the module would count as a variable that was added to its package, and be sent with each task.
+    package, _dot, name = local.name.rpartition(".")
+    delattr(sys.modules[package], name)
