@@ -10,12 +10,14 @@ import re
 import sys
 import warnings
 from collections.abc import Callable
-from typing import Any
 
 from rustray._base import patches
 
 _MODULE = "rustray"
 """The place of all advice, for the argument `module` of filters. Most advice has no line of the user's code."""
+
+type _Pattern = re.Pattern[str] | str | None
+type _Filter = tuple[str, _Pattern, type[Warning], _Pattern, int]
 
 
 class RustRayWarning(UserWarning):
@@ -48,9 +50,9 @@ def advise(text: str, *, write: Callable[[str], object] | None = None) -> None:
             write(_line(text))
 
 
-def active_filters() -> list[Any]:
+def active_filters() -> list[_Filter]:
     """Return the list of filters that Python applies now. With context-aware warnings, it is not `warnings.filters`."""
-    filters: list[Any] = warnings._get_filters()  # type: ignore[attr-defined]
+    filters: list[_Filter] = warnings._get_filters()  # type: ignore[attr-defined]
     return filters
 
 
@@ -63,7 +65,7 @@ def is_hidden(text: str) -> bool:
     return False
 
 
-def _matches(pattern: re.Pattern[str] | str | None, text: str) -> bool:
+def _matches(pattern: _Pattern, text: str) -> bool:
     return pattern is None or re.match(pattern, text) is not None
 
 

@@ -40,7 +40,7 @@ def find_reducer(kind: Any) -> Reducer | None:
 
 def _reduce_model(model: Model) -> Reduced:
     """The document and the Python callbacks belong to this process."""
-    attributes = vars(model) | {
+    attributes: dict[str, object] = vars(model) | {
         "_document": None,
         "_temp_document": None,
         "_callbacks": {},
