@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support import eventually
 from tests.support.notebook import Notebook
 
 SETUP = """
@@ -115,3 +116,14 @@ for a, b in itertools.product([1, 2], [1]):
     wide.run("scores = [0, 0]\ndef count(length=scores.__len__):\n    return length()")
     wide.run(loop.format("--resume"))
     assert wide.run("scores[2]").value == "2"
+
+
+def test_consecutive_cells_use_one_worker(wide: Notebook) -> None:
+    """With warm workers, a zygote that has imported more in the meantime would rightly replace the worker."""
+    # A node replaces the worker of a crashed cell at once. When that unused lease ends, its worker is the most recent.
+    wide.run("from rustray._client.session import current\nfrom rustray.experimental import queries")
+    leased = "[row for row in current().requests.query(queries.ListWorkers()) if row['leases'] and not row['actor']]"
+    eventually(lambda: wide.run(leased).value == "[]")
+    wide.run("workers = set()\ndel current, queries")
+    cells = "for n in range(6): get_ipython().run_cell_magic('remote', '', f'workers.add(os.getpid()); {n}')"
+    assert wide.run(f"{cells}\nlen(workers)").value == "1"
