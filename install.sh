@@ -264,7 +264,7 @@ test_changed() {
     run_tests -m "not slow" "${paths[@]}" || [ $? -eq "$no_tests" ]
 }
 
-all_parts=(source notebook loops browser maps cluster libraries random soak slurm engines ssh)
+all_parts=(source notebook loops browser maps cluster libraries gpus random soak slurm engines ssh)
 
 # Prints the paths of a part of `test all`, or of `changed`. tests/parts.py has the rules.
 paths_of() { "$venv/bin/python" -m tests.parts "$@"; }
@@ -365,6 +365,10 @@ case "$*" in
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "Ray has no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
+        if [[ " ${chosen[*]} " == *" gpus "* && "$(uname)" = Linux ]]; then
+            say "Installing PyTorch's build for CUDA, which has several GB"
+            pip_install -c constraints.txt "torch===2.16.0"  # `==` would accept the CPU build
+        fi
         add_pytorch  # first, because the group `libraries` would bring the default build
         install jupyter,examples,engines test-more lint docs libraries test-engines release
         add_old_versions bokeh

@@ -40,6 +40,7 @@ PARTS = {
         "unit/integrations",
         "unit/pickling",
     ],
+    "gpus": ["gpus"],
     "random": [],  # its tests have a mark instead
     "soak": ["integration/notebook/test_soak.py"],
     "slurm": ["launchers"],

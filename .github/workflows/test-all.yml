@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [source, notebook, loops, browser, maps, cluster, libraries, random, soak, slurm, engines, ssh]
+        part: [source, notebook, loops, browser, maps, cluster, libraries, gpus, random, soak, slurm, engines, ssh]
     runs-on: ubuntu-latest
     timeout-minutes: 240
     steps:

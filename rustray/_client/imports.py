@@ -50,7 +50,7 @@ def _imported_after_setup() -> list[str]:
 
 def import_key(changes: Changes) -> bytes:
     """Return a hash of the folder, variables and precisions that the imports of a task see, or b"" if unknown."""
-    settings = json.loads(changes.settings or "{}")
+    settings = json.loads(call_settings.without_devices(changes.settings) or "{}")
     if "decimal" in settings:  # each thread has its own settings of decimal
         return b""
     precisions = [settings.get(name) for name in _PRECISIONS]
@@ -125,7 +125,8 @@ class ImportReporter:
         if config.WARM_WORKERS.get() is None:
             return
         try:
-            changes = self._process_context.changes()._replace(settings=call_settings.read(_PRECISIONS))
+            settings = call_settings.without_devices(call_settings.read(_PRECISIONS))
+            changes = self._process_context.changes()._replace(settings=settings)
         except KeyError:  # another thread has just removed a variable
             return
         now = clock.now()

@@ -550,6 +550,8 @@ class Running(Struct, eq=False):
     has_prefix: bool = True  # whether its printed lines are shown with its name
     is_packing: bool = False  # the code of a cell has ended, so an interrupt would only lose its variables
     is_in_order: bool = False  # see `MapRequest.is_in_order`
+    has_added_rows: bool = False  # see `AddingRows`
+    reports_gpu: bool = False  # its owner waits for `OnGpu`
     rest: Streamed | None = None  # what a retry of a generator must send, once this run has sent values
     ends_with_caller: bool = False  # an async call of an actor sets this if it waits to take something
     ordered_element: int | None = None  # the latest iteration that has passed an ordered line
@@ -622,6 +624,8 @@ class WorkerHooks:
     publish: Callable[[str, dict[str, Any]], None] | None = None
     """Shows a Jupyter message in the cell of the running task. Called with type and content."""
     pass_ordered_line: Callable[[Running], None] = lambda _task: None  # see `TaskOutput`
+    on_error: Callable[[BaseException, Running], None] = lambda _error, _task: None
+    """Called before the error of a task or of an element is packed: see `WorkerGpus.on_error`."""
     on_background: Callable[[], None] = lambda: None  # the background thread starts to poll
     handlers: Dispatcher[[]] = field(default_factory=Dispatcher)  # for messages from the node
     on_exit_actor: Callable[[], None] = lambda: None  # the hosted actor has called `exit_actor`

@@ -43,6 +43,7 @@ def scheduling_class(
     limit: int | None = None,
     recipes: Sequence[bytes] = (),
     family: bytes | None = None,
+    is_cell: bool = False,
 ) -> Target:
     """Return the scheduling class of a function's tasks, for `Tasks.submit`.
 
@@ -51,6 +52,7 @@ def scheduling_class(
     working directory and variables. By default, both come from this process. `is_batch` is described at `Code`. `limit`
     is the number of tasks with this `content` that may run at once in the whole job. For `recipes`, see
     `PackedSnapshot`. Calls with the same `family` share a class, even if their code or their name differs.
+    `is_cell` means that the batch is a cell without `--map`.
     """
     session.backend.check_options(options)
     key = key_of(code.pickle)
@@ -76,6 +78,8 @@ def scheduling_class(
         "import_key": import_key(changes),
         "devices": process_context.changed_devices(changes),
         "recipes": list(recipes),
+        "spreads": not is_cell,
+        "is_iterated": is_batch and not is_cell,
         **placement,
     }
     return session.backend.function(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from types import ModuleType
 
 is_worker = False
@@ -16,5 +16,7 @@ import_joblib_backend: Callable[[], ModuleType]
 """The worker itself sets this name, because the backend imports most parts of a worker."""
 replaced_libraries: Callable[[], list[str]] = list
 """Returns the compiled libraries that were built again since the worker loaded them. Engines do not set it."""
+check_code: Callable[[Iterable[bytes]], None] | None = None
+"""Gets the pickle of a snapshot before it is loaded. Only a node with GPUs sets it: see `_worker.gpus`."""
 send_record: Callable[[str], bool]
 """Sends a log record of the running task, as JSON. Returns False if there is no task."""

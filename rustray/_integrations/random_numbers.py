@@ -19,6 +19,8 @@ from functools import partial
 from typing import Any
 
 from rustray._base.system.modules import imported
+from rustray._integrations.gpu_generators import GPU_GENERATORS, GpuGenerator
+from rustray._integrations.seed_calls import WATCHING
 
 Seed = int | bytes
 """A number, or a result of `dump_state` for a stream that continues there."""
@@ -33,6 +35,8 @@ _TORCH_STATE = struct.Struct("8xi12x624Q")
 
 def _kind(generator: object) -> tuple[str, str]:
     kind = type(generator)
+    if issubclass(kind, GpuGenerator):
+        return "gpu", ""
     return str(kind.__module__).partition(".")[0], kind.__name__
 
 
@@ -53,6 +57,8 @@ def take_seed(generator: Any) -> Seed:
             return int(generator.getrandbits(128))
         case "numpy":
             return int.from_bytes(generator.bytes(16))
+        case "gpu":
+            return int(generator.take_seed())
     return int(sys.modules["torch"].randint(2**62, (), generator=generator, device=generator.device))
 
 
@@ -71,6 +77,8 @@ def restorer(generator: Any) -> Callable[[], None]:
 def copy_generator(generator: Any) -> object:
     if _kind(generator)[0] == "torch":  # older versions cannot pickle it
         return type(generator)(generator.device).set_state(generator.get_state())
+    if isinstance(generator, GpuGenerator):
+        return GpuGenerator(generator.get_state())
     return copy.deepcopy(generator)
 
 
@@ -110,6 +118,8 @@ def dump_state(generator: Any) -> bytes:
             return pickle.dumps(generator.getstate())
         case "torch", _:
             return bytes(generator.get_state().tolist())
+        case "gpu", _:
+            return bytes(generator.dump())
         case _, "RandomState":
             return pickle.dumps(generator.get_state(legacy=False))
     return pickle.dumps((generator.bit_generator.state, getattr(_sequence(generator), "state", None)))
@@ -122,6 +132,8 @@ def load_state(generator: Any, state: bytes) -> None:
         case "torch", _:
             torch = sys.modules["torch"]
             generator.set_state(torch.frombuffer(bytearray(state), dtype=torch.uint8))
+        case "gpu", _:
+            generator.load(state)
         case _, "RandomState":
             generator.set_state(pickle.loads(state))
         case _:
@@ -134,7 +146,8 @@ class StateMark:
     """Shows whether code has used a global generator, even if a seed has brought it back to the same state.
 
     These generators are Mersenne Twisters. Once the first word of the state is spent, only its highest bit influences
-    later numbers. So the mark replaces the other bits, and a seed overwrites the mark.
+    later numbers. So the mark replaces the other bits, and a seed overwrites the mark. The generators
+    of GPUs have no such bits, so they report their seeds.
     """
 
     def __init__(self, generator: Any) -> None:
@@ -145,10 +158,21 @@ class StateMark:
             self._mark = self._word ^ (int.from_bytes(os.urandom(3)) | 1)
             _set_spent_word(generator, self._mark)
         self._state = dump_state(generator)
+        self.has_reported_seed = False
+        self._watch = contextlib.ExitStack()
+        if isinstance(generator, GpuGenerator):
+            self._watch.enter_context(WATCHING[generator.module](sys.modules[generator.module], self))
+
+    def on_seed(self) -> None:
+        self.has_reported_seed = True
+
+    def on_read(self) -> None:
+        """A look at the state is no use."""
 
     def remove(self) -> bool:
         """Remove the mark, and return whether the generator was used."""
-        is_used = dump_state(self._generator) != self._state
+        self._watch.close()
+        is_used = self.has_reported_seed or dump_state(self._generator) != self._state
         if self._word is not None and _spent_word(self._generator) == self._mark:
             _set_spent_word(self._generator, self._word)
         return is_used
@@ -164,6 +188,8 @@ def twister_state(generator: Any) -> tuple[int, ...] | None:
             if state["bit_generator"] != "MT19937":
                 return None
             return *state["state"]["key"].tolist(), state["state"]["pos"]
+        case "gpu":
+            return None
     data = dump_state(generator)
     if len(data) != _TORCH_BYTES:
         return None
@@ -211,6 +237,8 @@ def global_seeder(seed: int, with_torch: bool) -> Callable[[int], object]:
             numpy.seed(_words(seed, index))
         if torch:
             torch.manual_seed(_number(seed, index))
+        if "cupy.random" in sys.modules and (cupy := imported("cupy.random")):
+            GPU_GENERATORS["cupy.random"](cupy).start(_number(seed, index), position=0)
 
     return prepare
 
@@ -224,4 +252,7 @@ def keeping_global_numbers() -> Iterator[None]:
             stack.callback(numpy.set_state, numpy.get_state(legacy=False))
         if torch := imported("torch"):
             stack.callback(torch.set_rng_state, torch.get_rng_state())
+        for name, find in GPU_GENERATORS.items():
+            if module := imported(name):
+                stack.callback(restorer(find(module)))
         yield

@@ -1,4 +1,4 @@
-"""random, NumPy and PyTorch: finds out from the state of a generator whether the program has seeded it.
+"""random, NumPy, PyTorch and CuPy: finds out from the state of a generator whether the program has seeded it.
 
 The source of the notebook would not show a seed in a module, or in a library's `set_seed`. NumPy and PyTorch remember
 their seed, but `random` does not, and neither does NumPy's `set_state`. So a Mersenne Twister counts as unseeded only
@@ -16,6 +16,7 @@ from enum import Enum, auto
 from typing import Any
 
 from rustray._integrations import class_name
+from rustray._integrations.gpu_generators import GPU_GENERATORS, GpuGenerator, cuda_generator
 from rustray._integrations.random_numbers import StateMark, twister_state
 
 FOLLOWED_BYTES = 32 << 20
@@ -61,12 +62,14 @@ class SeedOrigins:
             return self._judge_python()
         if module == "numpy.random":
             return self._judge_numpy(sys.modules[module].get_bit_generator())
-        torch = sys.modules[module]
-        return (
-            Seeded.NO
-            if has_system_seed(torch.default_generator) and not _has_cuda_seed(torch)
-            else Seeded.YES
-        )
+        library = sys.modules[module]
+        if module in GPU_GENERATORS:
+            is_seeded = min(GPU_GENERATORS[module](library).seeds()) <= _LARGEST_TORCH_SEED
+        else:
+            is_seeded = not has_system_seed(library.default_generator)
+        if is_seeded or (module.startswith("torch") and _has_cuda_seed(sys.modules["torch"])):
+            return Seeded.YES
+        return Seeded.NO
 
     def _judge_python(self) -> Seeded:
         if (first := self._first_look) is not None:
@@ -107,6 +110,8 @@ class SeedWatch:
         """Return whether the generator was seeded. More draws than `FOLLOWED_BYTES` look like a seed."""
         if not self._mark.remove():
             return False
+        if isinstance(self._generator, GpuGenerator):
+            return self._mark.has_reported_seed
         now = twister_state(self._generator)
         if self._before is None or now is None or now == self._before:
             return True
@@ -123,10 +128,7 @@ def has_system_seed(generator: Any) -> bool:
 
 def _has_cuda_seed(torch: Any) -> bool:
     """A large seed of the user looks like PyTorch's own. But `manual_seed` also passes it on to CUDA."""
-    if torch.cuda.is_initialized():
-        return bool(torch.cuda.initial_seed() == torch.initial_seed())
-    # Without this private name, the generator counts as seeded, which costs only hits of the cache.
-    return bool(getattr(getattr(torch.cuda, "_lazy_seed_tracker", None), "manual_seed_all_cb", True))
+    return torch.initial_seed() in cuda_generator(torch.cuda).seeds()
 
 
 def _has_system_entropy(bits: object) -> bool:

@@ -1,4 +1,4 @@
-"""random, NumPy and PyTorch: a seed that one task sets must not repeat the random numbers of later tasks.
+"""random, NumPy, PyTorch and CuPy: a seed that one task sets must not repeat the random numbers of later tasks.
 
 The checks run after each task. This file imports none of the libraries.
 """
@@ -11,6 +11,7 @@ import sys
 from typing import Any
 
 from rustray._base.system.modules import imported
+from rustray._integrations.gpu_generators import GPU_GENERATORS, State
 
 
 class RandomSeeds:
@@ -22,6 +23,7 @@ class RandomSeeds:
         self._numpy_word = 0
         self._numpy_bits: object = None
         self._torch_seed: int | None = None
+        self._gpu_states: dict[str, State] = {}
         renew_c_seed()
 
     def renew(self) -> None:
@@ -34,6 +36,9 @@ class RandomSeeds:
             self._check_numpy(numpy_random)
         if "torch" in modules and (torch := imported("torch")):
             self._check_torch(torch)
+            self._check_gpus("torch.cuda")
+        if "cupy.random" in modules:
+            self._check_gpus("cupy.random")
 
     # A new seed costs much more than a check. So each check uses a part of the state that a seed always replaces. This
     # part may also change when a task only draws numbers. Then the new seed does no harm.
@@ -58,6 +63,13 @@ class RandomSeeds:
         generator = getattr(torch, "default_generator", None)  # a module of the program may have this name
         if generator is not None and generator.initial_seed() != self._torch_seed:
             self._torch_seed = torch.seed()
+
+    def _check_gpus(self, name: str) -> None:
+        if module := imported(name):
+            generator = GPU_GENERATORS[name](module)
+            if generator.get_state() != self._gpu_states.get(name):
+                self._gpu_states[name] = State.random()
+                generator.set_state(self._gpu_states[name])
 
 
 def _numpy_state(bits: Any) -> Any:

@@ -1,4 +1,4 @@
-"""random, NumPy and PyTorch: seeds a worker's global generators, and notices draws, within a few microseconds.
+"""random, NumPy, PyTorch and CuPy: seeds a worker's global generators, and notices draws, within a few microseconds.
 
 Each iteration of a loop pays for this. `random.getstate` and `numpy.random.get_state` together take 0.1 ms, so these
 classes compare the memory of a generator. They never write to it. This file imports none of the libraries.
@@ -10,6 +10,8 @@ import ctypes
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
+
+from rustray._integrations.gpu_generators import GpuGenerator, cuda_generator, cupy_generator
 
 _NUMPY_BYTES = 625 * 4
 """The state of MT19937 has 624 words and a position."""
@@ -98,9 +100,23 @@ class _PyTorch:
         return ctypes.string_at(state.data_ptr() + _TORCH_POSITION.start, len(_TORCH_POSITION))
 
 
+class _OnGpus:
+    def __init__(self, generator: GpuGenerator) -> None:
+        self.generator = generator
+        self._at_start: object = None
+
+    def start(self, seed: int, position: int) -> None:
+        self._at_start = self.generator.start(seed, position)
+
+    def has_changed(self) -> bool:
+        return self.generator.get_state() != self._at_start
+
+
 GLOBAL_GENERATORS: dict[str, Callable[[Any], GlobalGenerator]] = {
     "random": _Python,
     "numpy.random": _NumPy,
     "torch": _PyTorch,
+    "torch.cuda": lambda cuda: _OnGpus(cuda_generator(cuda)),
+    "cupy.random": lambda cupy_random: _OnGpus(cupy_generator(cupy_random)),
 }
 """Each class takes the module of this name. Saved values depend on this order: see `stream_id`."""

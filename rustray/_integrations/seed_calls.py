@@ -1,4 +1,4 @@
-"""random, NumPy and PyTorch: reports each seed of a global generator, and each look at its state, before it happens.
+"""random, NumPy, PyTorch and CuPy: reports each seed of a global generator, and each look at its state.
 
 The state after an iteration cannot show whether it has drawn numbers before it set its own seed. Wrapping `random.seed`
 and `numpy.random.seed` would be the simple way. But Numba recognizes these functions by their identity, and
@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
 from rustray._base import patches
+from rustray._integrations.gpu_generators import cupy_generator
 
 
 class SeedListener(Protocol):
@@ -97,20 +98,21 @@ def _numpy_bits(twister: Any) -> Any:
     return MT19937()
 
 
-_torch_listeners: list[SeedListener] = []
+_torch_listeners: dict[str, list[SeedListener]] = {"torch": [], "torch.cuda": []}
 
 
 @contextlib.contextmanager
-def _watching_torch(torch: Any, listener: SeedListener) -> Iterator[None]:
+def _watching_torch(seeder: str, torch: Any, listener: SeedListener) -> Iterator[None]:
+    """`torch` may also be `torch.cuda`. `seeder` is its function that seeds all of its generators."""
     if not hasattr(torch.get_rng_state, "reports_to_rustray"):
-        _wrap(torch, "manual_seed", lambda listener: listener.on_seed())
+        _wrap(torch, seeder, lambda listener: listener.on_seed())
         _wrap(torch, "initial_seed", lambda listener: listener.on_read())
         _wrap(torch, "get_rng_state", lambda listener: listener.on_read())
-    _torch_listeners.append(listener)
+    _torch_listeners[torch.__name__].append(listener)
     try:
         yield
     finally:
-        _torch_listeners.remove(listener)
+        _torch_listeners[torch.__name__].remove(listener)
 
 
 def _wrap(torch: Any, name: str, report: Callable[[SeedListener], None]) -> None:
@@ -119,7 +121,7 @@ def _wrap(torch: Any, name: str, report: Callable[[SeedListener], None]) -> None
 
     @functools.wraps(function)
     def reporting(*args: object, **kwargs: object) -> object:
-        for listener in _torch_listeners:
+        for listener in _torch_listeners[torch.__name__]:
             report(listener)
         return function(*args, **kwargs)
 
@@ -128,9 +130,21 @@ def _wrap(torch: Any, name: str, report: Callable[[SeedListener], None]) -> None
         patches.replace(module, name, reporting)
 
 
+@contextlib.contextmanager
+def _watching_cupy(module: Any, listener: SeedListener) -> Iterator[None]:
+    listeners = cupy_generator(module).on_seed
+    listeners.append(listener.on_seed)
+    try:
+        yield
+    finally:
+        listeners.remove(listener.on_seed)
+
+
 WATCHING: dict[str, Callable[[Any, SeedListener], contextlib.AbstractContextManager[None]]] = {
     "random": _watching_python,
     "numpy.random": _watching_numpy,
-    "torch": _watching_torch,
+    "torch": functools.partial(_watching_torch, "manual_seed"),
+    "torch.cuda": functools.partial(_watching_torch, "manual_seed_all"),
+    "cupy.random": _watching_cupy,
 }
 """Each function takes the module of this name. NumPy's generator has another state inside the block."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NoReturn
 import torch
 
 from rustray._base.errors import UnsupportedError
-from rustray._integrations import SMALL_BYTES, Reduced, Reducer, set_attributes
+from rustray._integrations import SMALL_BYTES, Reduced, Reducer, set_attributes, torch_gpu
 from rustray.stable import stable_name
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ def _reduce_with_gradient(tensor: torch.Tensor) -> Reduced:
     reduced = _reduce_tensor(tensor) if is_tensor else tensor.__reduce_ex__(5)
     if tensor.grad is None:
         return reduced
-    return _with_gradient, (*reduced[:2], tensor.grad)
+    return _with_gradient, (*reduced[:2], tensor.grad), *reduced[2:]
 
 
 @stable_name("tensor_without_graph")
@@ -78,15 +78,14 @@ def _with_gradient(
 
 def _reduce_tensor(tensor: torch.Tensor) -> Reduced:
     plain = (
-        tensor.device.type == "cpu"
-        and tensor.layout is torch.strided
-        and not (
-            tensor.__dict__ or tensor.is_quantized or tensor.is_nested or tensor.is_conj() or tensor.is_neg()
-        )
+        tensor.layout is torch.strided
+        and not (tensor.is_quantized or tensor.is_nested or tensor.is_conj() or tensor.is_neg())
         and not any(getattr(tensor, "names", ()))
         and not getattr(tensor, "_backward_hooks", None)  # PyTorch's own method warns that they are lost
     )
-    if not plain:
+    if plain and tensor.is_cuda:
+        return *torch_gpu.reduce_tensor(tensor), vars(tensor) or None, None, None, set_attributes
+    if not (plain and tensor.is_cpu) or tensor.__dict__:
         return tensor.__reduce_ex__(5)
     # Send the axes in the order of the memory, so that layouts such as `channels_last` stay.
     axes = sorted(range(tensor.ndim), key=tensor.stride, reverse=True) if not tensor.is_contiguous() else None

@@ -25,6 +25,7 @@ from rustray._magics.cells.cell_magics import CellMagics, awaiting_loop_cell
 from rustray._magics.commands.commands import Text
 from rustray._magics.commands.connect import already_connected
 from rustray._magics.commands.line_magic import RUSTRAY, ConsoleMagics
+from rustray._values.random_states import follow_cupy
 
 if TYPE_CHECKING:
     from IPython.core.completer import CompletionContext
@@ -77,6 +78,7 @@ def load(ipython: InteractiveShell) -> None:
     # Keep existing variables. Unlike IPython's own variables, these two are sent to `%%remote` cells.
     ipython.user_ns.setdefault("rustray", rustray)
     named_cells(ipython.user_ns)
+    follow_cupy()
 
 
 def unload(ipython: InteractiveShell) -> None:

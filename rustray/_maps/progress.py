@@ -60,7 +60,9 @@ def timing(state: MapState) -> str:
         parts.append(speed)
     elif computed := state.counts[Origin.COMPUTED]:
         parts.append(rate_text(computed / state.elapsed_s))
-    if report.batches:
+    if report.gpus:
+        parts.append(gpus_text(*report.gpus))
+    elif report.batches:
         parts.append(f"{report.batches:,} at a time")
     if report.retries:
         parts.append("1 retry" if report.retries == 1 else f"{report.retries:,} retries")
@@ -69,6 +71,10 @@ def timing(state: MapState) -> str:
     if state.has_ended and state.saved_s >= 0.1:
         parts.append(f"saved {short_duration(state.saved_s)} of work")
     return ", ".join(parts)
+
+
+def gpus_text(cards: int, on_each: int) -> str:
+    return f"on {counted(cards, 'GPU')}, {on_each:,} at a time{' on each' if cards > 1 else ''}"
 
 
 def _time_left(state: MapState) -> str:

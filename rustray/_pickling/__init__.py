@@ -26,6 +26,7 @@ from rustray._base.errors import DeserializationError, RuntimeEnvSetupError, Ser
 from rustray._base.model.atoms import PRIMITIVES
 from rustray._base.model.durable import VersionInfo
 from rustray._base.system import bytecode
+from rustray._integrations.devices import NoGpu
 from rustray._pickling.hooks import (
     OnArrival,
     collecting,
@@ -250,6 +251,9 @@ def deserialization_error(error: Exception) -> Exception:
             "Another version of RustRay has stored it, and it was not deleted. Compute it again, or read it with that "
             "version and save it to a file."
         )
+    elif isinstance(error, NoGpu):
+        reason = str(error)
+        advice = "Call .cpu() or .item() before it is sent, or receive it in work that has num_gpus=1."
     elif isinstance(error, ModuleNotFoundError):
         advice = (
             f"Module {error.name!r} cannot be imported in this process. Install its package in the environment of the "

@@ -17,6 +17,7 @@ from typing import Any, Protocol
 from weakref import WeakSet
 
 import rustray._pickling as serialization
+from rustray._integrations import host
 from rustray._pickling import classes, modules
 from rustray._pickling.bindings import Bindings, Variable
 from rustray._pickling.global_names import code_names
@@ -131,6 +132,8 @@ class Copy:
                 own = [copy.layer for copy in active_copies() if copy.layer is not None]
                 self.use_layer([*_layers_of_others(), *own], is_fresh=is_fresh)
             importer.import_all(snapshot.submodules, required=snapshot.submodules)
+            if host.check_code is not None:
+                host.check_code(snapshot.pieces)
             containers = load_containers(snapshot.containers)
             self.builtin_ids = set() if containers is None else containers.ids()
             new_unpickler = ReferenceUnpickler if containers is None else containers.continue_with

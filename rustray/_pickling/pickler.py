@@ -242,6 +242,8 @@ MAX_SOURCE = 64 * 1024
 """The longest source of a cell that is sent, in characters. Tracebacks do not show the lines of longer cells."""
 PER_WORKER = "rustray._worker.loaded_values.PerWorker"
 """Its pickle also has hints for the receiver, which must not be a part of any hash."""
+GPU_BYTES = "rustray._integrations.torch_gpu.GpuBytes"
+"""Its pickle would copy a tensor from its GPU to the host."""
 
 
 _ENVIRON = OnArrival(getattr, os, "environ")
@@ -477,6 +479,8 @@ class DigestPickler(ByValuePickler):
             return reduce_exported_class(value) or cloudpickle.Pickler.reducer_override(self, value)
         if class_name(type(value)) == PER_WORKER:
             return list, (), value.recipe
+        if class_name(type(value)) == GPU_BYTES:
+            return list, value.digest()
         return super().reducer_override(value)
 
 

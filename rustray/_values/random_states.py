@@ -9,19 +9,24 @@ from __future__ import annotations
 import contextlib
 import importlib
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from hashlib import sha256
+from typing import Any
 
 from rustray._base import patches
 from rustray._base.system.modules import imported
+from rustray._integrations.gpu_generators import GPU_GENERATORS
 from rustray._integrations.random_numbers import StateMark, dump_state, load_state
 from rustray._integrations.worker_setup import AfterImport
 from rustray._pickling.random_generators import GENERATORS
 
-_FINDERS = dict(GENERATORS[name] for name in ("Random", "RandomState", "Generator"))
-_IGNORE_NAMES = {"torch": "torch.random"}
-"""The name "torch" would also ignore the settings of PyTorch."""
+_FINDERS: dict[str, Callable[[Any], object]] = {
+    **dict(GENERATORS[name] for name in ("Random", "RandomState", "Generator")),
+    **GPU_GENERATORS,
+}
+_IGNORE_NAMES = {"torch": "torch.random", "torch.cuda": "torch.random.cuda"}
+"""The name "torch" would also ignore the settings of PyTorch. "torch.random" covers both generators."""
 
 States = dict[str, bytes]
 """Pickled states, by the name of the module."""
@@ -30,6 +35,18 @@ States = dict[str, bytes]
 def global_generators() -> dict[str, object]:
     """Return the generators of the imported modules, by the names of these modules."""
     return {name: find(module) for name, find in _FINDERS.items() if (module := imported(name))}
+
+
+def follow_cupy() -> None:
+    """Count the draws of CuPy from now on. Otherwise the first remote cell could not tell that a seed is unused."""
+
+    def follow() -> None:
+        _FINDERS["cupy.random"](sys.modules["cupy.random"])
+
+    if imported("cupy.random"):
+        follow()
+    else:
+        patches.add_import_hook(AfterImport({"cupy.random": follow}))
 
 
 def read_states() -> States:

@@ -151,7 +151,7 @@ class TaskExecutor:
     keeps_resources
         True after an actor's constructor. Calls keep their resources while they wait for lost arguments.
     retiring
-        True after the last call that `max_calls` allows. The process takes no further task.
+        True after the last call that `max_calls` allows, or a fatal error of a GPU. The process takes no further task.
     clocks
         None if this process runs no tasks with time limits.
     files
@@ -500,6 +500,7 @@ class TaskExecutor:
         if isinstance(error, RustRayError) and (is_own_timeout or not error.__traceback__):
             return TaskFailure(error_packing.pack_system_error(error))
         self.session.project.explain(error)
+        self.session.hooks.on_error(error, task)
         task_id = ids.make_object_id(task.channel.client, number, 0)
         keep = partial(kept_failures.add, task)
         return TaskFailure(

@@ -66,6 +66,9 @@ class LoadedFunctions:
         }
         return len(self._functions) < len(before)
 
+    def code_of(self, key: bytes) -> bytes:
+        return self._functions[key].code
+
     def load(self, key: bytes, process_context: object = None) -> Callable[..., object]:
         """Return the function for the next task. What earlier tasks have loaded may depend on the `process_context`."""
         function = self._functions[key]

@@ -25,6 +25,7 @@ from rustray._base import logs, patches
 from rustray._base.errors import OptionError, RuntimeEnvSetupError
 from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code, node_client, node_of
 from rustray._base.model.inspection import ThreadStack
+from rustray._base.model.resources import GPU
 from rustray._base.runtime_env import Filter, set_warning_filters
 from rustray._base.system.files import open_files
 from rustray._base.system.memory import keep_big_buffers, return_free_memory, return_spare_memory
@@ -76,6 +77,7 @@ from rustray._worker.channel import FLUSH_S, Inbox, OwnerChannel, ResultSender, 
 from rustray._worker.executor import Exit, Find, TaskExecutor, cancellation
 from rustray._worker.failures import kept_failures
 from rustray._worker.function_cache import FUNCTIONS_KEPT, LoadedFunctions
+from rustray._worker.gpus import WorkerGpus
 from rustray._worker.idle import IdleSleep
 from rustray._worker.inspection import read_stacks
 from rustray._worker.interruption import Interruption
@@ -114,6 +116,9 @@ class Worker:
         self._durations: dict[str | bytes, float] = {}
         """How long each function ran the last time, in seconds."""
         self._lease_has_ended = False
+        self._gpus: WorkerGpus | None = None
+        self._gpu_orders: dict[int, str] = {}
+        """See `Serve.gpu_order`, by lease."""
         self._is_spent = False
         """Whether this process takes no further task. It ends when no other process needs it."""
         self._checks_libraries = False
@@ -184,6 +189,7 @@ class Worker:
             self._clocks.tick,
             lambda: kept_failures.tick(time.monotonic()),
             self._collect_garbage,
+            self._tick_gpus,
             self._check_sockets,
             self._tick,
         ]
@@ -268,6 +274,10 @@ class Worker:
         self._state = ProcessState(
             self._session.process_context, info.get("runtime_env") or {}, info["has_own_gpus"]
         )
+        if info["node_resources"].get(GPU):
+            self._gpus = WorkerGpus(self._session, self._state.use_gpu_order)
+            self._hooks.on_error = self._gpus.on_error
+            host.check_code = self._gpus.check_code
         if info["is_elsewhere"]:
             from rustray._file_sync.worker import NodeFiles
 
@@ -360,15 +370,23 @@ class Worker:
         self._function = channel.function
         try:
             self._enter(channel.process_context)
+            if self._gpus is not None:
+                self._gpus.begin_lease(
+                    self._gpu_orders.get(channel.lease, ""), channel.process_context.settings
+                )
             self._process_context = channel.process_context
             self._find = self._find_function
         except RuntimeEnvSetupError as error:
             self._process_context = None
             self._find = functools.partial(_refuse, str(error))
 
-    def _find_function(self, _call: Call) -> Callable[..., object]:
+    def _find_function(self, call: Call) -> Callable[..., object]:
+        if self._gpus is not None and self._gpus.is_spreading:
+            self._gpus.check_call(call, self._functions.code_of(self._function))
         function = self._functions.load(self._function, self._process_context)
         self._found = function
+        if self._gpus is not None:
+            self._gpus.on_loaded(function)
         count, mark, seen = task_settings.watch
         if count != len(sys.modules) or mark() != seen:
             release_settings()  # otherwise the settings of a map could count as those of an import
@@ -409,6 +427,10 @@ class Worker:
         if is_task and (spent > FLUSH_S or not self._inbox.queue):
             self._release_files(after_short_task=spent <= FLUSH_S)
         self._durations[function] = spent
+        if is_task and self._gpus is not None:
+            self._executor.retiring |= not self._gpus.after_task(
+                spent, is_last=not self._inbox.queue, was_stopped=self._interruption.has_raised
+            )
         if is_task and (self._interruption.has_raised or self._executor.retiring):
             self._refuse_tasks(channel)
         if call.retries and (error := retried_error(call, task, answer)):
@@ -471,6 +493,8 @@ class Worker:
             deposit=serve.calls,
         )
         self._channels[serve.lease] = channel
+        if serve.gpu_order:
+            self._gpu_orders[serve.lease] = serve.gpu_order
         self._session.reactor.add(
             connection,
             lambda messages: self._on_messages(channel, messages),
@@ -530,6 +554,7 @@ class Worker:
 
     def _on_closed(self, channel: ResultSender) -> None:
         self._channels.pop(channel.lease, None)
+        self._gpu_orders.pop(channel.lease, None)
         calls = self._hooks.cancelled_calls
         self._hooks.cancelled_calls = {call for call in calls if call[0] != channel.client}
         if self._actor is None:
@@ -577,6 +602,16 @@ class Worker:
             self._actor.cancel_abandoned()  # a call may have begun after the end of its caller
         self._idle_sleep.tick(now)
 
+    def _tick_gpus(self) -> None:
+        if (gpus := self._gpus) is None:
+            return
+        if (task := self._main_task()) is not None or self._channels:
+            gpus.tick(task)
+        elif gpus.must_rest:
+            with self._inbox.lock:  # with this lock, the main thread cannot start a task
+                if self._interruption.current is None:
+                    gpus.rest()
+
     def _check_sockets(self) -> None:
         """Let the node end this process if it cannot send results. Otherwise, the submitter would wait forever."""
         if any(channel.connection.has_lost_socket for channel in list(self._channels.values())):
@@ -605,6 +640,8 @@ class Worker:
             self._collected_at = peak_memory()
             gc.collect()
             return_free_memory()
+            if self._gpus is not None:
+                self._gpus.on_collected()
             self._next_collection = time.monotonic() + (time.thread_time() - began) / COLLECT_SHARE
 
     def _postpones_collection(self) -> bool:
@@ -615,9 +652,8 @@ class Worker:
         if self._channels:
             return True
         # The next task may need the memory of the GPU. Files cannot be flushed while it runs.
-        return (
-            now < self._busy_until and not self._session.info.get("gpus") and open_files() <= self._own_files
-        )
+        has_gpu = self._session.info.get("gpus") or (self._gpus is not None and self._gpus.has_context)
+        return now < self._busy_until and not has_gpu and open_files() <= self._own_files
 
     def _running_tasks(self) -> list[Running]:
         current = self._interruption.current

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env import PreparedEnv, forget_shown_warnings
-from rustray._base.system.gpus import DEVICE_VARIABLES
+from rustray._base.system.gpus import CUDA_VARIABLE, DEVICE_VARIABLES
 from rustray._base.system.openmp import binds
 from rustray._client import process_context
 from rustray._client.process_context import Changes, ProcessContext, counted, working_directory
@@ -49,7 +49,7 @@ class ProcessState:
     def __init__(self, start: ProcessContext, env: PreparedEnv, has_own_gpus: bool = False) -> None:
         self._start = start
         self._folder = start.folder
-        self._variables = start.variables
+        self._variables = self._of_job = start.variables
         self._searches_folder = False
         self._has_working_dir = bool(env.get("cwd"))
         self._fixed = {*env.get("env_vars", ()), *(DEVICE_VARIABLES if has_own_gpus else ())}
@@ -76,6 +76,12 @@ class ProcessState:
         self._handlers = {number: signal.getsignal(number) for number in self._handlers}
         self._seeds.renew()  # with a seed of the step, all workers would draw the same numbers
 
+    def use_gpu_order(self, order: str) -> None:
+        """Set the order of the GPUs that the node has chosen. Nested tasks and the cache do not see it as a change."""
+        self._start.variables = self._of_job | {CUDA_VARIABLE: order}
+        self._variables = self._variables | {CUDA_VARIABLE: order}
+        os.environ[CUDA_VARIABLE] = order
+
     def enter(self, changes: Changes) -> None:
         """Use the working directory and the variables of the program that submits the next tasks.
 
@@ -83,7 +89,8 @@ class ProcessState:
         """
         forget_shown_warnings()  # the last lease may have had other filters
         self._start.pass_on(process_context.changed_devices(changes))
-        wanted = self._start.variables | {
+        self._start.variables = self._of_job
+        wanted = self._of_job | {
             name: text for name, text in changes.variables if not (name in self._fixed or binds(name, text))
         }
         self._of_driver = wanted.copy()

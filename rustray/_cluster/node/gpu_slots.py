@@ -27,7 +27,8 @@ class GpuSlots:
     """Assigns GPUs to leases. Leases of less than one GPU share a device."""
 
     def __init__(self, count: int) -> None:
-        self._own = list[Device](DEVICES or range(count))[:count]
+        self.own = list[Device](DEVICES or range(count))[:count]
+        self.visible = tuple(DEVICES)  # to the node itself, or () for all
         self._free = defaultdict[Device, float](lambda: 1.0)
         self._taken: dict[int, list[tuple[Device, float]]] = {}
 
@@ -37,9 +38,12 @@ class GpuSlots:
         if names == DEVICES:  # the scheduler's count is enough
             return []
         devices = [int(name) if name.isdecimal() and not DEVICES else name for name in names]
-        own = [device for device in devices if device in self._own]
+        own = [device for device in devices if device in self.own]
         # As in plain Python, a program may name another device, or use a UUID. But Slurm's other GPUs are not ours.
         return own if own or batch_jobs.slurm_job() else devices
+
+    def is_reserved(self, device: Device) -> bool:
+        return self._free[device] < _WHOLE
 
     def has_space(self, amount: float, among: Sequence[Device]) -> bool:
         return sum(self._free[device] + 1e-9 >= min(amount, 1) for device in among) >= amount
@@ -53,7 +57,7 @@ class GpuSlots:
         """
         if amount <= 0:
             return ()
-        among = among or self._own
+        among = among or self.own
         free = self._free
         if amount < _WHOLE:
             # Of the devices with enough space, use the fullest one, so that other devices stay whole.

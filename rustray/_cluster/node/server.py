@@ -200,6 +200,7 @@ class NodeProcess(Daemon[NodeSettings]):
         agent.actors.request_again()
         agent.named_objects.on_joined()
         agent.memory.on_joined()
+        agent.leases.gpu_sharing.on_joined()
         self.update_registry(
             address=self._address, name=self._name, number=joined.number, heads=joined.heads, joined=True
         )

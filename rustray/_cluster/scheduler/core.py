@@ -18,6 +18,7 @@ from rustray._base.wire.messages import Dispatcher
 from rustray._base.wire.messages.client_node import Revoke
 from rustray._base.wire.messages.node_head import (
     ClientGone,
+    GpuRoom,
     GpusChosen,
     Grant,
     LeaseBlocked,
@@ -90,6 +91,7 @@ class Scheduler:
             self._on_lease_adopted,
             self._on_lease_returned,
             self._on_gpus_chosen,
+            self._on_gpu_room,
             self._on_lease_resumed,
             self._on_orders_lost,
             self._on_group_removed,
@@ -313,6 +315,10 @@ class Scheduler:
     def _on_gpus_chosen(self, event: GpusChosen) -> None:
         if (lease := self.ledger.leases.get(event.lease)) is not None:
             self._limits.on_gpus_chosen(lease.demand.cls, event)
+
+    def _on_gpu_room(self, event: GpuRoom) -> None:
+        if (lease := self.ledger.leases.get(event.lease)) is not None:
+            self._memory.on_gpu_room(lease.node.machine, lease.demand.cls, event.leases)
 
     def _on_lease_resumed(self, event: LeaseResumed) -> None:
         lease = self.ledger.leases.get(event.lease)

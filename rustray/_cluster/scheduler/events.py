@@ -52,6 +52,8 @@ class Constraint(Struct, frozen=True):
         Index of the bundle, or ANY_BUNDLE.
     too_short
         Jobs of launchers that must not be used, by their label. Only `job_times` sets this.
+    gpu_class
+        The key of the class, once the memory of a node's GPUs limits it. Only `memory` sets this.
     """
 
     spread: bool = False
@@ -63,6 +65,7 @@ class Constraint(Struct, frozen=True):
     bundle: int = ANY_BUNDLE
     fallbacks: tuple[tuple[Match, ...], ...] = ()
     too_short: frozenset[str] = frozenset()
+    gpu_class: bytes = b""
 
     @property
     def adapts(self) -> bool:

@@ -161,6 +161,8 @@ class Node(LeaseHolder):
     memory_turn: Demand | None = None
     """The demand for which memory is being freed."""
     memory_turn_since: float = 0.0
+    gpu_room: dict[bytes, int] = field(default_factory=dict)
+    """How many leases of a class fit into the memory of this node's GPUs, by the key of the class."""
     gone: bool = False
     draining: bool = False
     """The node accepts no new leases."""
@@ -178,8 +180,14 @@ class Node(LeaseHolder):
     def memory_left(self) -> float:
         return self.free_memory - self.memory_counted
 
+    def has_gpu_memory(self, shape: Shape) -> bool:
+        room = self.machine.gpu_room.get(shape.constraint.gpu_class)
+        return room is None or sum(lease.demand.cls.shape is shape for lease in self.all_leases()) < room
+
     def has_memory(self, shape: Shape) -> bool:
-        """Return whether the memory allows one more lease of the shape."""
+        """Return whether the memory, also that of the GPUs, allows one more lease of the shape."""
+        if shape.constraint.gpu_class and not self.has_gpu_memory(shape):
+            return False
         if shape.memory == 0:
             return True
         host = self.machine

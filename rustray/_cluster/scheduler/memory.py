@@ -9,11 +9,14 @@ class, or with its own size if that is larger. `Node.has_memory` decides whether
 - If the leases of a node count more than it has, some are revoked. No task is stopped here: see `node.memory`.
 - A demand without a lease that fits nowhere gets the next *turn* on the largest node. Other large classes start nothing
   there. If the demand does not fit even when all large tasks have ended or wait in `get`, it starts anyway.
+- A node measures its GPUs itself, and reports only how many leases of a class fit: see `node.gpu_sharing`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+
+from msgspec.structs import replace
 
 from rustray._base.model.ids import LeaseNumber
 from rustray._base.wire.messages.client_node import MemoryLimited
@@ -58,6 +61,17 @@ class MemoryPlanner:
             for lease in demand.all_leases():
                 lease.count_memory()
                 ledger.memory_changed(lease.node)
+
+    def on_gpu_room(self, host: Node, cls: SchedulingClass, leases: int | None) -> None:
+        ledger = self._ledger
+        host.gpu_room = {key: room for key, room in host.gpu_room.items() if key in ledger.classes}
+        host.gpu_room.pop(cls.key, None)
+        if leases is not None:
+            host.gpu_room[cls.key] = max(1, leases)
+            if not cls.constraint.gpu_class:  # other classes of its shape have no such limit
+                cls.constraint = replace(cls.constraint, gpu_class=cls.key)
+                ledger.change_shape(cls, replace(cls.shape.constraint, gpu_class=cls.key), cls.shape.memory)
+        ledger.memory_changed(host)
 
     def on_demand_ended(self, demand: Demand) -> None:
         """The workers of the demand have no tasks, so they need not be watched until the next report."""
@@ -129,6 +143,8 @@ class MemoryPlanner:
         cls = demand.cls
         shape = cls.shape
         if demand.reported_memory or demand.need <= 0 or not shape.memory or node.has_memory(shape):
+            return
+        if not node.has_gpu_memory(shape):  # the card of the run shows that limit
             return
         is_changing = any(
             lease.revoked_at >= 0 or (lease.growing and cls.run_s is None)

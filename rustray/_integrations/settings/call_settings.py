@@ -19,7 +19,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from rustray._base.system.modules import imported
-from rustray._integrations import Settings, host
+from rustray._integrations import Settings, host, torch_devices
 
 
 class Access(NamedTuple):
@@ -87,7 +87,13 @@ def _sys(_module: ModuleType) -> Access:
 
 
 def _torch(torch: ModuleType) -> Access:
-    defaults = {"dtype": "float32", "deterministic": 0, "matmul": "highest"}
+    defaults = {
+        "dtype": "float32",
+        "deterministic": 0,
+        "matmul": "highest",
+        "default_device": "cpu",
+        "gpu": 0,
+    }
 
     def matmul_precision() -> str:
         try:
@@ -95,14 +101,24 @@ def _torch(torch: ModuleType) -> Access:
         except RuntimeError:  # the driver uses the newer settings of each backend, which need `rustray.setup`
             return "highest"
 
-    def mark() -> tuple[object, int, str]:
-        return torch.get_default_dtype(), torch.get_deterministic_debug_mode(), matmul_precision()
+    def mark() -> tuple[object, ...]:
+        return (
+            torch.get_default_dtype(),
+            torch.get_deterministic_debug_mode(),
+            matmul_precision(),
+            torch_devices.default(torch),
+            torch_devices.chosen(torch),
+        )
 
     def read() -> Settings:
-        dtype, deterministic, matmul = mark()
-        return {"dtype": str(dtype).removeprefix("torch."), "deterministic": deterministic, "matmul": matmul}
+        dtype, *others = mark()
+        return dict(zip(defaults, [str(dtype).removeprefix("torch."), *others], strict=True))
 
-    def apply(dtype: str, deterministic: int, matmul: str) -> None:
+    def apply(dtype: str, deterministic: int, matmul: str, default_device: str, gpu: int) -> None:
+        if default_device != torch_devices.default(torch):
+            torch_devices.set_default(torch, default_device)
+        if gpu != torch_devices.chosen(torch):
+            torch_devices.choose(torch, gpu)
         torch.set_default_dtype(getattr(torch, dtype))
         if deterministic != torch.get_deterministic_debug_mode():
             # This function takes a second, because it also imports and configures the compiler.
@@ -228,6 +244,17 @@ def read(names: Iterable[str]) -> str:
             if own := {key: value for key, value in library.read().items() if value != library.defaults[key]}:
                 changed[name] = own
     return json.dumps(changed, default=lambda value: value.item()) if changed else ""  # scalars of NumPy
+
+
+def without_devices(text: str) -> str:
+    """Remove the choice of a device from a result of `read`. A process that forks workers must not use a GPU."""
+    changed = json.loads(text or "{}")
+    torch = {
+        key: value for key, value in changed.pop("torch", {}).items() if key not in ("default_device", "gpu")
+    }
+    if torch:
+        changed["torch"] = torch
+    return json.dumps(changed) if changed else ""
 
 
 def snapshot() -> Context:

@@ -34,6 +34,7 @@ from rustray._cells.worker_cell import ReturningCell
 from rustray._cells.workspace_cell import WorkspaceCell
 from rustray._client.objects import ObjectRef
 from rustray._client.session import Session, current
+from rustray._integrations import devices
 from rustray._loops.kernel.notes.missing_map import MissingMap
 from rustray._magics.cell_card import CellCard
 from rustray._magics.cells import cached_cell
@@ -185,6 +186,8 @@ def _returning_work(
         cache=cache_rules,
         only_shows_value=map_options.block and only is None and not options.cache and not options.name,
         holders=holders,
+        has_gpu=devices.has_gpu(),
+        uses_gpu=devices.uses_gpu(),
     )
     work = cell.work(f"the cell {cell.name}", ReturningCell, map_options)
     return dataclasses.replace(

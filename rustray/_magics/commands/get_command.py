@@ -25,6 +25,7 @@ from rustray._cells.workspaces.workspace import variables_by_workspace
 from rustray._client.objects import ObjectRef
 from rustray._client.session import Session
 from rustray._console.tracebacks import running_shell
+from rustray._integrations import devices
 from rustray._loops.kernel.writes.lastprivate import receive_lastprivate
 from rustray._loops.kernel.writes.owner import Writes, raise_refusal
 from rustray._magics.commands import saved_maps
@@ -337,11 +338,13 @@ def _fetch_variables(names: Sequence[str], workspace: str) -> None:
         else:
             by_workspace[_workspace_with(name, workspace, table)].append(name)
     if waiting:
-        print(f"Fetched: {', '.join(arrival.fetch(shell, waiting))}.")
+        with devices.copying_to_cpu():
+            print(f"Fetched: {', '.join(arrival.fetch(shell, waiting))}.")
     for source, wanted in by_workspace.items():
         shell.run_cell_magic("remote", shlex.join([f"--workspace={source}", "-o", *wanted]), "pass")
         # This raises the error of a value that the kernel could not load.
-        arrival.fetch(shell, table.groups().keys() & wanted)
+        with devices.copying_to_cpu():
+            arrival.fetch(shell, table.groups().keys() & wanted)
         print(f"Fetched from the workspace {source!r}: {', '.join(wanted)}.")
 
 

@@ -36,6 +36,9 @@ def get_deterministic_debug_mode():
 def get_float32_matmul_precision():
     return "highest"
 
+class cuda:
+    is_initialized = lambda: False
+
 class default_generator:
     initial_seed = lambda: pause.calls.append("initial_seed")
 

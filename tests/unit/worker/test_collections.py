@@ -27,6 +27,7 @@ def test_it_waits_for_a_pause_unless_it_has_a_file_or_a_gpu(
     monkeypatch.setattr(process, "peak_memory", int)
     worker: Any = MagicMock(_channels={}, _own_files=set(), _collected_at=0, _next_collection=1000.0)
     worker._lease_has_ended = True
+    worker._gpus = None
     worker._session.info = {"gpus": gpus}
     worker._interruption.current = None
     worker._postpones_collection = lambda: Worker._postpones_collection(worker)

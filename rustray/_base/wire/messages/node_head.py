@@ -256,6 +256,12 @@ class GpusChosen(LeaseEvent):
     leases: Count
 
 
+class GpuRoom(LeaseEvent):
+    """The memory of this node's GPUs is enough for only so many leases of this lease's class. None ends the limit."""
+
+    leases: Count | None
+
+
 class LeaseBlocked(LeaseEvent):
     """The worker of a lease waits in `get`. Other workers can use its CPU, but not its GPUs and memory."""
 

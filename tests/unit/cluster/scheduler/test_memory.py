@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rustray._base.wire.messages.node_head import WorkerSize
+from rustray._base.wire.messages.node_head import GpuRoom, WorkerSize
 from rustray._cluster.scheduler.events import EstimateChanged, NodeMemory
 from tests.support.scheduler import Env, at_wake
 from tests.support.scheduler_world import SchedulerWorld
@@ -118,3 +118,13 @@ def test_task_without_retries_gets_no_extra_slot_beside_a_growing_task(retriable
     env.cls("g", predicted=None, retriable=retriable).demand("g", 1).tick()
     assert ("g" in env.held()) is retriable
     assert "g" in report(env, 64, 1).tick().held()
+
+
+def test_the_memory_of_a_nodes_gpus_limits_only_its_class_on_that_node() -> None:
+    env = Env().node(cpu=4).cls("train").cls("other").demand("train", 1)
+    env.step(GpuRoom(1, 2)).demand("train", 100)
+    assert env.held() == {"train": 2}
+    assert "GPU memory is enough for only 2" in env.scheduler.status.explain(b"train", 1)["reason"]
+    assert env.demand("other", 1).held() == {"train": 2, "other": 1}
+    assert env.step(GpuRoom(1, None)).held() == {"train": 3, "other": 1}
+    assert env.step(GpuRoom(1, 3)).node("n2", cpu=4).held() == {"train": 7, "other": 1}
