@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import datetime
 import sys
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
 from pathlib import PurePath
@@ -18,6 +20,8 @@ from rustray.stable import stable_name
 
 _SCALARS = frozenset({type(None), bool, int, float, complex, str, bytes, bytearray, range})
 _VALUES = (datetime.date, datetime.time, datetime.timedelta, Enum, PurePath, type)
+_COLLECTIONS = (list, tuple, set, frozenset, deque)
+_MAPPINGS = (dict, OrderedDict, Counter)
 _OF_OTHER_MODULES = frozenset({("decimal", "Decimal"), ("fractions", "Fraction"), ("uuid", "UUID")})
 
 
@@ -35,30 +39,38 @@ def _is_single_value(value: object) -> bool:
     )
 
 
-def plain_data(value: Any) -> Any:
-    """Return what to pickle in place of a value: the value itself if nothing is dropped. Raises RecursionError."""
+def plain_data(value: Any, outer: tuple[int, ...] = ()) -> Any:
+    """Return what to pickle in place of a value: the value itself if nothing is dropped. Raises RecursionError.
+
+    `outer` has the ids of the values that contain this one. A reference back to one of them is dropped.
+    """
     kind = type(value)
     if _is_single_value(value):
         return value
+    if id(value) in outer:
+        return None
+    outer = (*outer, id(value))
     if isinstance(value, TaskError):
         return _Pickled(value.__reduce__())
     if isinstance(value, BaseException):
-        state = read_state(value)
-        plain = plain_data(state)
+        plain = state = read_state(value)
+        if isinstance(value, AttributeError):  # its `obj` is any variable, which pickle leaves out too
+            plain = state._replace(members=state.members | {"obj": None})
+        plain = plain_data(plain, outer)
         return value if plain is state else _Pickled((_restore, (kind, plain, _text_of(value))))
     is_named_tuple = isinstance(value, tuple) and hasattr(kind, "_make") and not hasattr(value, "__dict__")
-    if not is_named_tuple and kind not in (list, tuple, set, frozenset, dict):
+    if not is_named_tuple and kind not in (*_COLLECTIONS, *_MAPPINGS):
         return None
-    given = list(value.items() if kind is dict else value)
-    items = list(map(plain_data, given))
+    given = list(value.items() if kind in _MAPPINGS else value)
+    items = [plain_data(item, outer) for item in given]
     if all(item is original for item, original in zip(items, given, strict=True)):
         return value
-    return kind._make(items) if is_named_tuple else kind(items)
+    return kind._make(items) if is_named_tuple else kind(dict(items) if kind in _MAPPINGS else items)
 
 
-def _text_of(error: BaseException) -> str | None:
-    with suppress(Exception):  # the user's __str__, which may need a dropped object
-        return str(error)
+def _text_of(error: BaseException, show: Callable[[object], str] = str) -> str | None:
+    with suppress(Exception):  # the user's __str__ or __repr__, which may need a dropped object
+        return show(error)
     return None
 
 
@@ -74,14 +86,15 @@ class _Pickled:
 
 @stable_name("stored_exception")
 def _restore(kind: type[BaseException], state: ExceptionState, text: str | None) -> BaseException:
-    """If the text comes from a dropped object, the exception gets a subclass of the same name, which has that text."""
+    """If `str` or `repr` needs a dropped object, the exception gets a subclass of the same name, which has the text."""
     error = create_exception(kind, state)
-    if text is None or _text_of(error) == text:
+    if text is None or (_text_of(error) == text and _text_of(error, repr) is not None):
         return error
     members = {
         "__module__": kind.__module__,
         "__qualname__": kind.__qualname__,
         "__str__": lambda _self: text,
+        "__repr__": lambda _self: f"{kind.__name__}({text!r})",
     }
     subclass: type[BaseException] = type(kind.__name__, (kind,), members)
     return create_exception(subclass, state)

@@ -53,13 +53,14 @@ def packed(error: BaseException) -> bytes:
         ServiceError("500", request=Request()),
         ServiceError("500", history=[{"first": (1, Request())}]),
         ServiceError("500", by_request={Request(): 1}),
+        ServiceError("500", path=collections.deque([collections.OrderedDict(first=Request())])),
         ServiceError(ServiceError("inner", request=Request())),
         ServiceError("500", task=unpack_error(packed(ServiceError("inner", request=Request())))),
         ExceptionGroup("two", [ValueError(1), ServiceError("500", request=Request())]),
         KeyError(Request()),
         TextFromRequest(Request()),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_objects_are_dropped_only_on_the_disk(error: Exception) -> None:
     in_memory = packed(error)
@@ -81,6 +82,8 @@ def test_plain_attributes_stay() -> None:
         "file": Path("a.csv"),
         "place": Place(1, 2),
         "loss": np.float32(0.5),
+        "path": collections.deque(["a", 0]),
+        "counts": [collections.Counter("aab"), collections.OrderedDict(a=1)],
     }
     restored = user_exception(for_disk(packed(ServiceError("500", request=Request(), **plain))))
     assert type(restored) is ServiceError
@@ -103,12 +106,35 @@ def test_an_exception_of_plain_data_is_unchanged(error: Exception) -> None:
     assert (type(restored), repr(restored), str(restored)) == (type(error), repr(error), str(error))
 
 
-def test_an_exception_that_contains_itself_keeps_its_text() -> None:
-    error = ServiceError("500", request=Request())
-    error.itself = error
+def test_exceptions_that_refer_to_each_other_keep_their_classes() -> None:
+    error = ServiceError("500", request=Request())  # jsonschema links its errors like this
+    error.context = [ServiceError("inner", parent=error)]
     saved = for_disk(packed(error))
     assert KEY.encode() not in saved
-    assert "ServiceError: 500" in str(unpack_error(saved))
+    restored = unpack_error(saved)
+    assert isinstance(restored, ServiceError) and "ServiceError: 500" in str(restored)
+    assert [(str(inner), inner.parent) for inner in restored.context] == [("inner", None)]
+
+
+class ReprFromRequest(Exception):
+    def __init__(self, request: Request) -> None:
+        super().__init__(f"status {request.status}")
+        self.request = request
+
+    def __repr__(self) -> str:
+        return f"ReprFromRequest({self.request.status})"
+
+
+@pytest.mark.parametrize("kind", [TextFromRequest, ReprFromRequest])
+def test_the_repr_needs_no_dropped_object(kind: type[Exception]) -> None:
+    saved = for_disk(packed(kind(Request())))
+    assert repr(user_exception(saved)) == f"{kind.__name__}('status 500')"
+    assert "status 500" in repr([unpack_error(saved)])
+
+
+def test_the_object_of_an_attribute_error_is_not_saved() -> None:
+    settings = {"key": KEY, "client": object()}
+    assert KEY.encode() not in for_disk(packed(AttributeError("no 'rate'", name="rate", obj=settings)))
 
 
 def test_a_pickle_keeps_the_objects_unless_it_is_durable() -> None:
