@@ -112,8 +112,13 @@ class Executor(concurrent.futures.Executor):
         """
         if chunksize < 1:
             raise ValueError(f"chunksize={chunksize!r} is not allowed. Use a number >= 1.")
-        calls: Iterator[Call] = ((fn, args, {}) for args in zip(*iterables, strict=False))
-        chunks = iter(lambda: interrupts.call_interruptibly(list, itertools.islice(calls, chunksize)), [])
+        rows = zip(*iterables, strict=False)
+
+        def next_chunk() -> list[Call]:
+            chunk = interrupts.call_interruptibly(tuple, itertools.islice(rows, chunksize))
+            return [(fn, args, {}) for args in chunk]
+
+        chunks = iter(next_chunk, [])
         submission = Submission(self._workers.sender, fn)
         if any(value is not None for value in options.values()):
             # With `buffersize`, the standard library decides when the next input is read.

@@ -166,7 +166,7 @@ class Pool(multiprocessing.pool.ThreadPool):
     ) -> Any:
         self._check_running()  # type: ignore[attr-defined]
         if not isinstance(iterable, Sized):
-            iterable = list(iterable)
+            iterable = interrupts.call_interruptibly(list, iterable)
         submission = self._submit(func, _first_call(func, iterable))
         return super()._map_async(submission, iterable, mapper, *rest, **more)  # type: ignore[misc]
 

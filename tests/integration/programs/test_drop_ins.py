@@ -9,6 +9,7 @@ import multiprocessing
 import operator
 import os
 import pkgutil
+import signal
 import sys
 import threading
 import time
@@ -28,6 +29,7 @@ from rustray.util.multiprocessing import Pool
 from tests.support import Gate, eventually, is_running, run_program, tick, ticks
 from tests.support.drop_ins import DROP_INS, opened
 from tests.support.fixtures import cluster_fixture
+from tests.support.interrupting import postponing_interrupts
 
 cluster = cluster_fixture(num_cpus=2)
 
@@ -510,3 +512,13 @@ def test_the_calls_of_a_pool_see_the_command_line_and_leave_shared_memory(
     finally:
         memory.close()
         memory.unlink()
+
+
+@pytest.mark.parametrize("make", [Pool, Executor])
+def test_ctrl_c_ends_the_wait_for_a_compiled_iterator(make):
+    """Such an iterator, as `sys.stdin` or `iter(queue.get, None)`, has no frame that counts as the user's code."""
+    later_steps = []
+    steps = [partial(os.kill, os.getpid(), signal.SIGINT), partial(later_steps.append, "waits")]
+    with postponing_interrupts(), make(1) as pool, pytest.raises(KeyboardInterrupt):
+        pool.map(str, filter(None, map(operator.call, steps)))
+    assert not later_steps
