@@ -43,6 +43,8 @@ unmap = _libc.munmap
 unmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 _madvise = _libc.madvise
 _madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
+_mincore = _libc.mincore
+_mincore.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p]
 
 
 def map_private(fd: int, offset: int, size: int) -> int:
@@ -90,6 +92,35 @@ def _reports_writes() -> bool:
         return _has_private_page(written, 1) and not _has_private_page(read, 1)
     finally:
         unmap(read, 2 * mmap.PAGESIZE)
+
+
+def is_in_page_cache(fd: int, size: int) -> bool:
+    """Return whether the system confirms that reading the first `size` bytes of a file would not use the disk."""
+    try:
+        return _reports_missing_pages() and _has_all_pages(fd, size)
+    except OSError:  # not every file can be mapped
+        return False
+
+
+def _has_all_pages(fd: int, size: int) -> bool:
+    flags = ctypes.create_string_buffer(-(-size // mmap.PAGESIZE))
+    address = _map(0, size, _PROT_NONE, mmap.MAP_SHARED, fd, 0)
+    try:
+        return not _mincore(address, size, flags) and flags.raw.count(1) == len(flags)
+    finally:
+        unmap(address, size)
+
+
+@functools.cache
+def _reports_missing_pages() -> bool:
+    """Try a file without pages. Sandboxes such as gVisor report that every page is in memory."""
+    if not _IS_LINUX:
+        return False
+    fd = memory_file("rustray-probe", mmap.PAGESIZE)
+    try:
+        return not _has_all_pages(fd, mmap.PAGESIZE)
+    finally:
+        os.close(fd)
 
 
 def can_use_huge_pages(fd: int) -> bool:

@@ -43,7 +43,14 @@ from rustray._storage.store.ledger_entries import (
     SpaceRefused,
     Spill,
 )
-from rustray._storage.store.shared_memory import SegmentFile, StoreError, checksum, copy_range, create_segment
+from rustray._storage.store.shared_memory import (
+    SegmentFile,
+    StoreError,
+    checksum,
+    checksum_of_file,
+    copy_range,
+    create_segment,
+)
 
 if TYPE_CHECKING:
     from rustray._base.wire.channels import Channel
@@ -387,7 +394,10 @@ class StoreService:
         block = action.block
         found = None
         try:
-            found = checksum(file.fd, block.offset, action.size)
+            if block.segment.is_shared:  # reading one block may bring its neighbours into the page cache
+                found = checksum(file.fd, block.offset, action.size)
+            else:
+                found = checksum_of_file(file.fd, action.size, block.checksum)
         except OSError as error:
             log.error("an object in %s cannot be read: %s", self.spill_folder, error)
         if found and block.checksum not in (b"", found):

@@ -2,6 +2,7 @@
 
 The node computes the checksum of a block as soon as its value is complete, and again before each delivery. Meanwhile,
 an internal client reads the block, which keeps it in place. All clients that wait share one check.
+`shared_memory.checksum_of_file` skips the reading if the bytes cannot have changed.
 """
 
 from __future__ import annotations

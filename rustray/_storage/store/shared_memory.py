@@ -23,7 +23,7 @@ from contextlib import suppress
 
 from rustray._base.system.buffers import address_of
 from rustray._base.system.files import write_at
-from rustray._base.system.mappings import SharedPages, can_use_huge_pages
+from rustray._base.system.mappings import SharedPages, can_use_huge_pages, is_in_page_cache
 from rustray._base.system.memory import disk_file, memory_file, memory_folder, send_range
 from rustray._storage.store.copy_on_write import OnRelease, private_view
 
@@ -85,6 +85,19 @@ def checksum(fd: int, offset: int, size: int) -> bytes:
         digest.update(buffer[:count])
         offset += count
     return digest.digest()
+
+
+def checksum_of_file(fd: int, size: int, earlier: bytes) -> bytes:
+    """Like `checksum`, for a file with a single value. `earlier` is the last result for this value, or empty.
+
+    While the page cache has the whole file, no byte comes from the disk, so only a write can have changed it. The time
+    of modification is set to 0 for that comparison, because two writes in one tick of the clock have the same time.
+    """
+    if earlier and os.fstat(fd).st_mtime_ns == 0 and is_in_page_cache(fd, size):
+        return earlier
+    with suppress(OSError):  # then each call reads the file
+        os.utime(fd, ns=(0, 0))
+    return checksum(fd, 0, size)
 
 
 # Mappings

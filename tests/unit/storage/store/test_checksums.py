@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
 
+from rustray._base.system.mappings import is_in_page_cache
 from rustray._base.wire.messages.client_node import ObjectsFreed, RecoverObject
 from rustray._storage.store.allocator import MIB
 from rustray._storage.store.ledger import ObjectLedger
@@ -19,7 +21,7 @@ from rustray._storage.store.ledger_entries import (
     SendToClient,
     Spill,
 )
-from rustray._storage.store.shared_memory import checksum
+from rustray._storage.store.shared_memory import checksum, checksum_of_file
 from tests.support.ledger_checks import check_ledger
 
 OWNER, READER, NODE = 1, 2, 3
@@ -118,3 +120,22 @@ def test_the_checksum_covers_exactly_its_range(tmp_path: Path) -> None:
             assert (checksum(file.fileno(), 10, size) != before) == is_inside
         with pytest.raises(OSError, match="too short"):
             checksum(file.fileno(), 30, size)
+
+
+@pytest.mark.linux
+def test_a_file_is_read_again_only_if_it_was_written_or_has_left_the_page_cache(tmp_path: Path) -> None:
+    with open(tmp_path / "segment", "w+b", buffering=0) as file:
+        fd = file.fileno()
+        file.write(bytes(MIB))
+        first = checksum_of_file(fd, MIB, b"")
+        if not is_in_page_cache(fd, MIB):
+            pytest.skip("this system does not report its page cache")
+        assert checksum_of_file(fd, MIB, b"not read") == b"not read"
+        assert checksum_of_file(fd, MIB, b"") == first
+        os.pwrite(fd, b"x", 7)
+        second = checksum_of_file(fd, MIB, first)
+        assert second == checksum(fd, 0, MIB) != first
+        # As after an eviction, the new pages are not in the cache. This also works on a file system in memory.
+        file.truncate(9 * MIB)
+        os.utime(fd, ns=(0, 0))
+        assert checksum_of_file(fd, 9 * MIB, second) == checksum(fd, 0, 9 * MIB)
