@@ -45,7 +45,7 @@ def python_of(notebook: Path) -> str:
 @pytest.mark.parametrize("path", sorted((ROOT / "notebooks").glob("*.ipynb")), ids=lambda path: path.stem)
 def test_extras_contain_the_imports_of_notebooks(path: Path) -> None:
     # PyTorch has several builds, so users choose one themselves. The first cell of this notebook says so.
-    own_choice = {"torch"} if path.stem == "models" else set()
+    own_choice = {"torch"} if path.stem in ("gpus", "models") else set()
     assert imported(python_of(path)) <= provided("notebook", "examples") | own_choice
 
 

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 
 NOTEBOOKS = sorted((ROOT / "notebooks").glob("*.ipynb"))
 EXPECTED = {
+    "gpus": "The loss is that of plain Python: True",
     "image_pipeline": "sharpness",
     "interactive_vs_batch": "none ran twice",
     "kill_the_head": "lost values: 0",
@@ -33,7 +34,7 @@ EXPECTED = {
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
 def test_notebook_runs_and_stops_all_processes(path) -> None:
     """`examples/demo.py` fails if a process is left. `./install.sh demo` uses it too."""
-    if path.stem == "models":
+    if path.stem in ("gpus", "models"):
         pytest.importorskip("torch")
     ran = subprocess.run(
         [sys.executable, "examples/demo.py", str(path)],
