@@ -9,6 +9,7 @@ from typing import Any
 
 _FATAL = frozenset({214, 700, 702, 710, *range(714, 720)})
 """After these errors of the driver, such as a device-side assert, only a new process can use the GPU."""
+_NOT_SUPPORTED = 801
 
 _driver: int | None = None
 
@@ -23,7 +24,9 @@ def _loader() -> ctypes.CDLL:
 
 @functools.cache
 def _function(name: bytes) -> Any:
-    return ctypes.CFUNCTYPE(ctypes.c_int)(_loader().dlsym(ctypes.c_void_p(_driver), name))
+    """A library that only imitates the driver may lack a function. That must not end the worker."""
+    address = _loader().dlsym(ctypes.c_void_p(_driver), name)
+    return ctypes.CFUNCTYPE(ctypes.c_int)(address) if address else lambda *_arguments: _NOT_SUPPORTED
 
 
 def find_driver() -> bool:
