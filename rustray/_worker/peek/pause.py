@@ -109,7 +109,7 @@ class Pause:
         self.is_refused = False
         self._names = names
         self._began = monotonic() - waited_s + CALL_S * is_actor
-        self._gate = threading.Lock()
+        self._waiters: list[threading.Lock] = []
         self._plan(main_stack())
 
     def _plan(self, stack: list[FrameType]) -> None:
@@ -130,7 +130,6 @@ class Pause:
 
     def __enter__(self) -> Pause:
         global current
-        self._gate.acquire()
         current = self
         _thread.interrupt_main(signal.SIGURG)
         return self
@@ -140,7 +139,8 @@ class Pause:
         current = self._anchor = None
         self._loops = {}  # a frame keeps its variables alive
         self.stack = []
-        self._gate.release()
+        for waiter in self._waiters:
+            waiter.release()
 
     def check(self) -> bool:
         """Return whether the work is paused. A main thread that waits counts, because it stops as soon as it wakes."""
@@ -157,31 +157,23 @@ class Pause:
     # -- in the threads of the work --------------------------------------------------------------------
 
     def on_signal(self, inner: FrameType) -> None:
-        tracer = sys.gettrace()
-        if tracer is not None and not isinstance(getattr(tracer, "__self__", None), Pause):
+        if sys.gettrace() not in (None, _trace):
             self.is_refused = True
             return
         stack = stack_of(inner)
         if self._lines_due:
             self._plan(stack)
         for frame in stack:
-            frame.f_trace = self._trace
-        sys.settrace(self._trace)
+            frame.f_trace = _trace
+        sys.settrace(_trace)
 
-    def _trace(self, frame: FrameType, event: str, _argument: object) -> Any:
-        if current is self and self._anchor is None and self._lines_due and _is_own_coroutine(frame):
+    def on_event(self, frame: FrameType, event: str) -> None:
+        if self._anchor is None and self._lines_due and _is_own_coroutine(frame):
             self._plan(
                 stack_of(frame)
             )  # the signal has come while the coroutine waited, so no stack showed it
-        if current is self and self._is_place(frame, event):
+        if self._is_place(frame, event):
             self.wait(frame)
-        if current is None:
-            sys.settrace(None)
-            for outer in stack_of(frame):
-                outer.f_trace = None
-            return None
-        is_near = is_own(frame) or (frame.f_back and is_own(frame.f_back))
-        return self._trace if is_near else None
 
     def _is_place(self, frame: FrameType, event: str) -> bool:
         now = monotonic()
@@ -192,17 +184,37 @@ class Pause:
         is_end = event == "return" and frame is self._anchor
         return (is_end or now >= self._lines_due) and _is_direct(frame)
 
+    @interrupts.interruptible
     def wait(self, frame: FrameType) -> None:
-        """Hold the calling thread until the end of the pause. The stop button also ends this wait."""
+        """Hold the calling thread until the end of the pause. The stop button also ends this wait.
+
+        Each thread has its own lock, which an interrupt may leave taken. `is_waiting` needs this frame to be the last.
+        """
         is_main = threading.current_thread() is threading.main_thread()
+        waiter = threading.Lock()
+        waiter.acquire()
+        self._waiters.append(waiter)
         try:
             if is_main:
                 self.stack = stack_of(frame)
-            while self._gate.locked():
-                interrupts.sleep(POLL_S)
+            if current is self:
+                waiter.acquire()
         finally:
             if is_main:
                 self.stack = []
+
+
+def _trace(frame: FrameType, event: str, _argument: object) -> Any:
+    """All pauses share this function. The next one may begin before the thread has woken from the last one."""
+    if (pause := current) is not None:
+        pause.on_event(frame, event)
+    if current is None:
+        sys.settrace(None)
+        for outer in stack_of(frame):
+            outer.f_trace = None
+        return None
+    is_near = is_own(frame) or (frame.f_back and is_own(frame.f_back))
+    return _trace if is_near else None
 
 
 def before_call() -> None:
