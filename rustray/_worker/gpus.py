@@ -26,6 +26,8 @@ from rustray._worker.failures import kept_failures
 
 LONG_S = 0.05
 """The caches are emptied after a task of this length. For a shorter task, filling them again would take too long."""
+COLLECT_SHARE = 0.1
+"""The garbage collector runs after a task if that adds at most this share to its time."""
 PAUSE_S = 1.0
 """Seconds after its lease at which a worker first looks for its values."""
 KEEP_S = 180.0
@@ -55,6 +57,7 @@ class WorkerGpus:
         self._reported: GpusUsed | None = None
         self._cards: tuple[str, ...] = ()
         self._has_values = True
+        self._collect_s = 0.0  # how long the last garbage collection has taken
         self._unchecked: list[bytes] | None = None  # until the first call of a lease
         self._rested_at = inf
         self._next_rest = 0.0
@@ -141,8 +144,11 @@ class WorkerGpus:
             return True
         if cuda.is_broken():
             return False
-        if was_stopped:  # the frames of the interrupt may be in a cycle
+        # A frame of the task may be in a cycle, and its tensors would fill the GPU for the next task.
+        if was_stopped or (spent > LONG_S and COLLECT_SHARE * spent > self._collect_s):
+            began = time.thread_time()
             gc.collect()
+            self._collect_s = time.thread_time() - began
         # Before the answer, because the program may need the memory at once.
         if was_stopped or (is_last and spent > LONG_S):
             gpu_memory.empty_caches()

@@ -58,3 +58,14 @@ time.sleep(14)"""
     assert notebook.value("psutil.pid_exists(pid)")
     notebook.ok("%%remote --num-gpus 1\nneed(0.6)")
     assert not notebook.value("psutil.pid_exists(pid)")
+
+
+def test_a_tensor_in_a_cycle_does_not_fill_the_card_for_the_next_input(notebook):
+    notebook.ok(
+        """
+def leave_cycle(_input):
+    cycle = [torch.empty(int(0.6 * torch.cuda.mem_get_info()[1]), dtype=torch.uint8, device="cuda")]
+    cycle.append(cycle)
+    time.sleep(5)"""
+    )
+    assert notebook.value("list(rustray.map(leave_cycle, range(2)))") == [None, None]
