@@ -77,6 +77,12 @@ class Socket:
         self.end = end
         self._fd = fd
 
+    def __enter__(self) -> Socket:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
     def fileno(self) -> int:
         return self._fd
 
