@@ -102,7 +102,13 @@ def test_each_private_module_that_a_string_names_exists() -> None:
     }
     private = [name for name in names if name.startswith("rustray._") and name != "rustray._"]
     assert len(private) > 10
-    assert not [name for name in private if name not in ALL and not pkgutil.resolve_name(name)]
+    for name in set(private).difference(ALL):
+        module, _dot, member = name.rpartition(".")
+        if module in ALL and module.startswith("rustray._integrations."):  # its import may need its library
+            source = (PACKAGE.parent / f"{module.replace('.', '/')}.py").read_text()
+            assert re.search(rf"^(class |def )?{member}\b", source, re.MULTILINE), name
+        else:
+            assert pkgutil.resolve_name(name)
 
 
 def test_modules_with_computed_names_are_known() -> None:
