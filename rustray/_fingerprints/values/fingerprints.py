@@ -45,7 +45,7 @@ from rustray._pickling.hooks import NUMPY_NUMBERS
 KEY_BYTES = 20
 MAX_NAME = 1000
 """A string input up to this length is its own `Key.name`. A small array is hashed directly, up to this many numbers."""
-RECORD_FORMAT = 7
+RECORD_FORMAT = 8
 """Raise it only if a release changes what a value would be. Each user's cache then starts anew."""
 _WITHOUT_EFFECT = frozenset({"logging", "sys", "warnings"})
 """Imports change these settings, and values do not depend on them."""
