@@ -34,6 +34,7 @@ PARTS = {
         "differential",
         "integration/notebook/test_everyday_notebooks.py",
         "integration/notebook/test_library_state.py",
+        "integration/notebook/test_numba_numbers.py",
         "integration/notebook/test_model_tutorials.py",
         "integration/notebook/test_opened_datasets.py",
         "integration/programs",

@@ -36,7 +36,7 @@ def _appending(key: str, title: str, size: int, setup: str, reason: str, *, with
     return Row(key, title, size, Side(f"%%remote --map\n{loop}"), rivals, setup, reason=reason)
 
 
-def _nest(key: str, title: str, size: int, setup: str) -> Row:
+def _nest(key: str, title: str, size: int, setup: str, names: str, reason: str) -> Row:
     loop = textwrap.dedent("""\
         result = []
         for count in counts:
@@ -48,11 +48,19 @@ def _nest(key: str, title: str, size: int, setup: str) -> Row:
         def median_error(count, trial):
             return abs(np.median(np.random.default_rng(trial).normal(size=count)))""")
     pool = "result = [np.mean(pool.starmap(median_error, [(n, t) for t in range(trials)])) for n in counts]"
-    ours = Side(f"%%remote --map trial\n{loop}")
-    return Row(key, title, size, ours, _rivals(loop, pool, joblib=""), setup, reason=EXECUTIONS)
+    ours = Side(f"%%remote --map {names}\n{loop}")
+    return Row(key, title, size, ours, _rivals(loop, pool, joblib=""), setup, reason=reason)
 
 
 _SUM = "result = np.zeros((500, 500))\nfor seed in range(size):\n    result += exposure(seed)"
+_NEST = textwrap.dedent("""\
+    result = []
+    for a in range(size):
+        for b in range(3):
+            row = []
+            for c in range(3):
+                row.append(fit(a, b, c))
+            result.append(row)""")
 _RECORDS = _appending(
     "loop_records",
     "a loop reads {size} records",
@@ -130,13 +138,39 @@ ROWS = [
         reason=ORDERED,
     ),
     _nest(
-        "named_loop_small", "`--map trial`, {size} times 4 trials", 20, "counts, trials = [1000] * size, 4"
+        "named_loop_small",
+        "a nest of {size} times 4 trials, with the line that its card advises",
+        20,
+        "counts, trials = [1000] * size, 4",
+        "",
+        "The loop is shorter than its start.",
     ),
     _nest(
         "named_loop_large",
         "`--map trial`, 3 times {size} trials",
         30,
         "counts, trials = [20_000, 200_000, 2_000_000], size",
+        "trial",
+        EXECUTIONS,
+    ),
+    Row(
+        "pooled_nest",
+        "`--map a c`, a nest of {size} times 3 times 3 fits",
+        3,
+        Side(f"%%remote --map a c\n{_NEST}"),
+        _rivals(
+            _NEST,
+            "result = [pool.starmap(fit, [(a, b, c) for c in range(3)]) for a in range(size) for b in range(3)]",
+            "result = sum(joblib.Parallel(WORKERS)(joblib.delayed(fits)(a) for a in range(size)), [])",
+        ),
+        setup="""
+        def fit(a, b, c):
+            return abs(np.median(np.random.default_rng([a, b, c]).normal(size=2_000_000)))
+
+        def fits(a):
+            return [[fit(a, b, c) for c in range(3)] for b in range(3)]""",
+        checksum="np.sum(result)",
+        reason=ORDERED,
     ),
 ]
 GROUP = Group(ROWS, {OURS: START_NOTEBOOK}, COMMON + HELPERS, is_notebook=True)

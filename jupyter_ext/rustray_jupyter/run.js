@@ -101,7 +101,7 @@ function showRunning(running) {
       row.dataset.element = element;
       const button = row.insertCell().appendChild(document.createElement("button"));
       button.textContent = "Skip";
-      button.title = "Let this input fail, as after a timeout. Resume repeats it.";
+      button.title = "Stop only this input. Resume repeats it.";
       confirmTwice(button, "Really skip?", () => request("POST", "/skip", { element }));
       row.insertCell().textContent = name;
       row.insertCell();

@@ -12,12 +12,13 @@ from jupyter_server.auth.decorator import authorized
 from jupyter_server.base.handlers import JupyterHandler
 from tornado import web
 
+from rustray._base.metrics.run_log import QUICK_S
 from rustray._base.model.runs import ID_DIGITS, Run, RunningInput, latest_state
 from rustray._base.model.structs import MAX_INT
 from rustray._base.text import colours, short_duration
 from rustray._base.wire.messages.queries import ListRuns, SkipElement, StopRun
 from rustray._cells.nests.saved import SavedRun, find_run, saved_runs
-from rustray._console.bars import laid_out
+from rustray._console.bars import laid_out, page_link
 from rustray._dashboard.run_page import code_html, page_data
 from rustray._dashboard.run_views import GONE, RunView, read_run, short_line, state_text, summary
 from rustray._storage.durable.runs import RunStore
@@ -34,6 +35,7 @@ MAX_SAVED = 50
 def _row(run: Run) -> dict[str, object]:
     return run._asdict() | {
         "is_active": run.is_active,
+        "work": run.work,
         "state_text": state_text(run),
         "summary": summary(run),
         "line": short_line(run),
@@ -111,7 +113,7 @@ def _results(view: RunView, x: str, y: str, known_drawing: str) -> dict[str, obj
 
 
 class SkipHandler(ClusterAPIHandler):
-    """Let the running element with the index `element` fail."""
+    """Stop the element with the index `element`."""
 
     @web.authenticated
     @authorized
@@ -149,6 +151,8 @@ class CardHandler(ClusterAPIHandler):
             return
         has_ended = not view.run.is_active
         lines = [view.title_html()]
+        if (view.run.seconds or 0.0) >= QUICK_S:
+            lines.append(page_link(id))
         if has_ended:
             # The cell still has what it has printed so far, and a link leads to the rest.
             lines.append(view.body_html(with_output=False))

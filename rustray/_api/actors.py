@@ -47,7 +47,7 @@ from rustray._client.scheduling_classes import (
     placement_fields,
 )
 from rustray._client.session import Session, auto_init, current
-from rustray._client.setup_steps import with_setup
+from rustray._client.setup_steps import prepare_for, with_setup
 from rustray._client.tasks import TaskTemplate, any_arguments
 from rustray._pickling import copies
 from rustray._pickling.annotations import lazy_signature
@@ -221,6 +221,7 @@ class ActorClass(Generic[T_co]):
         session.check_open()
         self._check_arguments(args, kwargs)
         code = session.code.pack(self._cls, f"actor class {self.__name__}")
+        prepare_for(session, self._cls)
         signature = self._cls.__init__  # type: ignore[misc]
         return create_actor(
             session,
@@ -364,7 +365,7 @@ def create_actor(
         "resources": options.resource_request(),
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(process_context),
+        "import_key": import_key(process_context, env_key),
         "devices": changed_devices(process_context),
         "process_context": process_context,
         "project": session.project.packed,

@@ -488,7 +488,7 @@ def _can_replace(node: registry.Process) -> bool:
 def _reconnect(lost: Session, node: DriverNode, connect: Callable[[str], Session]) -> None:
     """Replace a session that has lost its node. After an error it stays current, so that the next call tries again."""
     global _server
-    loss = f"The notebook's node {lost.link.lost_node} was lost"
+    loss = f"The notebook's node {lost.link.lost_node} {node.ending}"
     try:
         if _server is None:
             path = node.find_successor()

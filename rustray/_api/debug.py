@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from typing import TYPE_CHECKING
 
@@ -128,6 +129,7 @@ def _interact(session: Session, kept: Kept, can_repeat: bool) -> bool:
     command: str | None = None
     has_ended = False
 
+    @functools.cache
     def on_delay() -> None:
         if command is None:
             write("stderr", "Waiting for the worker. It is suspended, or compiled code keeps it busy.\n")

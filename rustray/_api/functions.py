@@ -29,7 +29,7 @@ from rustray._client.objects import ObjectRef
 from rustray._client.records import Sink, Target, num_returns_of, returns_of
 from rustray._client.scheduling_classes import key_of, scheduling_class
 from rustray._client.session import Session
-from rustray._client.setup_steps import with_setup
+from rustray._client.setup_steps import prepare_for, with_setup
 from rustray._client.snapshots import Sources, Watched
 from rustray._client.tasks import TaskTemplate
 from rustray._integrations.settings import call_settings
@@ -185,6 +185,7 @@ class RemoteFunction:
         settings = call_settings.watch()
         limit = self._options.max_concurrency
         content = code_hash(self._function)
+        prepare_for(session, self._function)
         packed = with_setup(session, code.packed)
         target = scheduling_class(
             session,

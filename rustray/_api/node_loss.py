@@ -31,6 +31,7 @@ class DriverNode:
         except (OSError, ValueError) as error:
             raise ClusterStartError(f"The node at {path} has just stopped: {error}.") from error
         self._exit_reason = exit_reason
+        self.ending = "was lost"
         self.is_in_notebook = kernel_shell() is not None
 
     @property
@@ -61,7 +62,9 @@ class DriverNode:
                 f"To continue with a new cluster: {self._init_command()}"
             )
         driver = "notebook" if self.is_in_notebook else "program"
-        loss = f"The {driver}'s node {name} was lost{reason}, with the tasks, actors and objects of this {driver}."
+        if self._was_stopped():
+            self.ending = "was stopped"
+        loss = f"The {driver}'s node {name} {self.ending}{reason}, with the tasks, actors and objects of this {driver}."
         if reconnects:
             remedy = "the next call connects to it again."
         else:
@@ -69,6 +72,13 @@ class DriverNode:
         if self._has_died_alone():
             return f"{loss} The cluster is still running, and {remedy}"
         return f"{loss} If the cluster is still running, {remedy}"
+
+    def _was_stopped(self) -> bool:
+        """Return whether the node has ended on request. A killed node leaves its registration unchanged."""
+        try:
+            return registry.read(self.process.folder).is_stopping
+        except OSError, ValueError:
+            return not os.path.exists(self.process.folder)
 
     def _has_died_alone(self) -> bool:
         """Return whether the node has died in a working cluster. If it was stopped, the heads may be next."""

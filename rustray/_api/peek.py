@@ -8,7 +8,6 @@ import itertools
 import os
 import sys
 import time
-from functools import partial
 from typing import Any
 
 import rustray._pickling as serialization
@@ -18,9 +17,10 @@ from rustray._api.explain import Explainer, Map, explain_with
 from rustray._api.explanation import Explanation
 from rustray._base.errors import ActorNotFoundError, OptionError, UnsupportedError
 from rustray._base.model.ids import WORKSPACE_PREFIX, ClientNumber
+from rustray._base.model.inspection import PEEK_FILE, PEEK_LIMIT_S
 from rustray._base.system import interrupts
 from rustray._base.wire.messages.client_node import AskDriver
-from rustray._base.wire.messages.queries import EndPeek, ListWorkerLoads, Peek
+from rustray._base.wire.messages.queries import EndPeek, InspectWorker, ListWorkerLoads, Peek
 from rustray._client.objects import ObjectRef
 from rustray._client.session import Session, current
 from rustray._integrations.ipykernel import kernel_shell
@@ -30,6 +30,11 @@ NOTE_S = 2.0
 """A peek that waits for longer says why."""
 OWNER_DIGITS = 12
 """The id of a task begins with the number of its owner."""
+STILL_HELD = (
+    f"was given up after {PEEK_LIMIT_S:g} s. It is in compiled code that cannot be interrupted, so the work is still "
+    "held until that code returns. To end the work: %rustray cancel NAME, rustray.cancel(ref, force=True) or "
+    "rustray.kill(actor)."
+)
 _ENDED = "done", "failed", "cancelled", "ended", "dead", "infeasible", "unknown"
 
 
@@ -46,7 +51,7 @@ def peek(target: Any, expression: str) -> Any:
         A ref, an actor handle, a `Workspace` or the results of a map. A string is the name of a cell, an actor, a
         workspace or a function, or the id of a task.
     expression
-        Python code. It may run for 10 seconds.
+        Python code. It may run for 10 seconds. `peek` waits as long for a variable that the code has yet to assign.
 
     Returns
     -------
@@ -138,20 +143,42 @@ class _Peeking:
             self._notes.add(kind)
             print(f"rustray: peek waits. {text}", file=sys.stderr)
 
+    def _is_held(self, worker: ClientNumber) -> bool:
+        """Return whether the expression keeps the GIL. The worker's own time limit cannot act then."""
+        inspection = self._session.requests.query(InspectWorker(worker))
+        if inspection is None or not inspection.is_held:
+            return False
+        return any(line.file == PEEK_FILE for thread in inspection.threads for line in thread.lines)
+
     def _ask(self, worker: ClientNumber, task: str, name: str = "") -> dict[int | None, Any]:
         """Return the value by its running element, or nothing if the worker does not run this task."""
         key = os.urandom(8)
         began = time.monotonic()
-        on_delay = partial(self._note, "delay", "The worker has not paused yet, or it is copying the value.")
+        held_since: float | None = None
+
+        def on_delay() -> None:
+            nonlocal held_since
+            self._note("delay", "The worker has not paused yet, or it is copying the value.")
+            looked = time.monotonic()
+            held_since = (held_since or looked) if self._is_held(worker) else None
+            if held_since is not None and time.monotonic() >= held_since + PEEK_LIMIT_S:
+                raise OptionError(f"{self._expression} {STILL_HELD}")
+
         try:
             while True:
                 query = Peek(key, task, name, self._expression, time.monotonic() - began)
                 answer = self._session.requests.ask_worker(worker, query, on_delay)
                 if answer.ref:
                     return {answer.element: core.get(serialization.deserialize(answer.ref))}
-                if not answer.line:
+                if answer.awaited:
+                    self._note(answer.awaited, f"The work has not assigned `{answer.awaited}` yet.")
+                    interrupts.sleep(POLL_S)
+                elif answer.line:
+                    self._note(
+                        answer.line, f"The work is at {answer.line}, and pauses only in your own code."
+                    )
+                else:
                     return {}
-                self._note(answer.line, f"The work is at {answer.line}, and pauses only in your own code.")
         finally:
             self._session.send(AskDriver(0, EndPeek(key), worker))
 

@@ -17,7 +17,8 @@ def profile(*, show: bool = True) -> Iterator[Profile]:
     """Sample the tasks that start and end in a `with` block. Then show one flame graph, and the hottest lines.
 
     The profile covers tasks, calls of actors, maps and joblib, and the tasks that they submit, on all workers. It does
-    not cover this process. If the workers have py-spy and may use it, longer tasks also show their compiled functions.
+    not cover this process. Single lines and compiled functions need py-spy in the workers, and its permission to read
+    them. Otherwise the profile names whole loops and functions.
 
     Parameters
     ----------

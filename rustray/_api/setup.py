@@ -95,6 +95,20 @@ def _check_function(function: object) -> None:
 
 def add_step(name: str, title: str, function: Callable[[], object], run_here: Callable[[], object]) -> None:
     """Call `run_here`, and let all workers call `function`. `Step` describes `name` and `title`."""
+    setup_steps.register(name, new_step(name, title, function, run_here))
+    if name != HOOK:
+        _report_removed_lines(name, title, code_names(function.__code__))
+
+
+def new_step(
+    name: str,
+    title: str,
+    function: Callable[[], object],
+    run_here: Callable[[], object],
+    *,
+    hashed: object = None,
+) -> Callable[[], Step]:
+    """Call `run_here`, and return a function that describes the step. The cache compares `hashed`, or `function`."""
     from rustray._fingerprints.values.setup_keys import (
         run_and_hash,  # here, because workers do not need the cache
     )
@@ -107,7 +121,7 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
         code = _snapshot(function, title)
     earlier = os.environ.copy()
     with setup_values.assigned_by(function):
-        key = run_and_hash(name, function, partial(call_step, run_here))
+        key = run_and_hash(name, hashed or function, partial(call_step, run_here))
     assigned = [
         AssignedVariable.since(variable, earlier.get(variable)) for variable in _changed_since(earlier)
     ]
@@ -129,9 +143,7 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
             step = step._replace(code=_snapshot(function, title))
         return step._replace(outdated=_changed_since(variables))
 
-    setup_steps.register(name, describe)
-    if name not in (HOOK, setup_steps.SETTINGS):
-        _report_removed_lines(name, title, code_names(function.__code__))
+    return describe
 
 
 def _report_removed_lines(name: str, title: str, used: frozenset[str]) -> None:

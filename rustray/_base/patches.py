@@ -17,7 +17,10 @@ from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
 Listener = Callable[[str, tuple[Any, ...], FrameType | None], None]
-"""Gets the name of an event, its arguments, and the frame that has caused it."""
+"""Gets the name of an event, its arguments, and the frame that has caused it.
+
+That frame is not in a module with the variable `__is_wrapper__`, which only wraps a built-in function.
+"""
 
 
 class _Patch(NamedTuple):
@@ -130,6 +133,8 @@ def _on_audit_event(
     """`listeners` is a parameter because Python still calls the hook at exit, after it has cleared this module."""
     if event in listeners:  # each call of `id` is an event, so this test must be all that it costs
         caller = sys._getframe().f_back
+        if caller is not None and "__is_wrapper__" in caller.f_globals:
+            caller = caller.f_back
         for listener in listeners.get(event, ()):
             listener(event, args, caller)
 

@@ -72,8 +72,19 @@ class ServerOwner:
         if self._client.is_connected:
             self._server.drop_written.remote(self._id, count, is_writing)
 
+    def wake(self) -> None:
+        if self._client.is_connected:
+            self._server.wake.remote(self._id)
+
+    def set_consumed(self, count: float) -> None:
+        if self._client.is_connected:
+            self._server.set_consumed.remote(self._id, count)
+
     def stop(self) -> Stopped:
         return self._client.stop(self._id)
+
+    def stop_element(self, element: int) -> None:
+        result_of(self._server.stop_element.remote(self._id, element))
 
     def conclude(self, conclusion: Conclusion) -> None:
         self._server.conclude.remote(self._id, conclusion)

@@ -12,18 +12,19 @@ from __future__ import annotations
 import hashlib
 import json
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from math import inf
-from types import FunctionType, ModuleType
+from types import ModuleType
 from typing import Any
 
 from rustray._base import config
 from rustray._base.entity import entity
+from rustray._base.errors.missing_imports import origins
 from rustray._base.wire.messages.client_node import ProgramImports
 from rustray._client import clock
 from rustray._client.functions import code_of
 from rustray._client.process_context import Changes, ProcessContext
-from rustray._client.setup_steps import has_steps
+from rustray._client.setup_steps import has_steps, needs_cold_workers
 from rustray._integrations.settings import call_settings
 from rustray._pickling.modules import is_installed
 
@@ -48,8 +49,10 @@ def _imported_after_setup() -> list[str]:
     return sorted(package for package in _CONFIGURABLE if package in sys.modules)
 
 
-def import_key(changes: Changes) -> bytes:
+def import_key(changes: Changes, env_key: bytes = b"") -> bytes:
     """Return a hash of the folder, variables and precisions that the imports of a task see, or b"" if unknown."""
+    if needs_cold_workers(env_key):
+        return b"cold"  # no warm zygote has this key
     settings = json.loads(call_settings.without_devices(changes.settings) or "{}")
     if "decimal" in settings:  # each thread has its own settings of decimal
         return b""
@@ -92,21 +95,10 @@ def used_modules() -> tuple[list[str], list[str]]:
 
 def _mentioned(module: str, variables: dict[str, Any], *, is_own: bool) -> set[str]:
     """Return the imported packages that a module refers to."""
-    names = set(_origins(variables))
+    names = set(origins(variables))
     if is_own:  # a function may import a package
         names.update(*(code.co_names for code in code_of(module, variables)))
     return {package for name in names if (package := name.partition(".")[0]) in sys.modules}
-
-
-def _origins(variables: dict[str, object]) -> Iterator[str]:
-    """Yield the module that each value comes from."""
-    for value in list(variables.values()):
-        if issubclass(type(value), ModuleType):
-            # A plain look-up would load a lazy module.
-            yield str(object.__getattribute__(value, "__dict__").get("__name__"))
-        else:
-            is_definition = issubclass(type(value), type | FunctionType)
-            yield str(getattr(value if is_definition else type(value), "__module__", ""))
 
 
 @entity

@@ -525,8 +525,11 @@ class LeaseManager:
             lease.state = REVOKED
         if not lease.in_flight and self._reactor.alarm == NEVER:
             self._reactor.alarm = now + OFFER_AFTER_S
+        finished = tasks.finished
         for task, answer in answered:
             tasks.take_answer(task, answer, lease.worker)
+        if target.is_counted:
+            target.metrics_of(first).succeeded += tasks.finished - finished
 
     def _requeue(self, target: SchedulingClass, tasks: Sequence[Task]) -> None:
         for task in reversed(tasks):

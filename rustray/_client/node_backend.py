@@ -81,7 +81,9 @@ class NodeBackend:
         tasks = session.tasks
         requests = session.requests
         self.leases = LeaseManager(session.link, objects.lock, tasks, session.reactor, session.output.take)
-        self.metrics = MetricsReporter(self.send, objects.lock, tasks, self.leases, self._channels)
+        self.metrics = MetricsReporter(
+            self.send, objects.lock, tasks, self.leases, self._channels, self._caller_of
+        )
         self._handle = session.hooks.handlers
         on = self._handle.on
         leases = self.leases
@@ -198,6 +200,10 @@ class NodeBackend:
             if not self._session.actors.on_freed(oid):
                 self._session.tasks.on_freed(oid)
         self._session.objects.flush_releases()  # the arguments of their tasks, which may free further arguments
+
+    def _caller_of(self, number: int, thread: int) -> str:
+        session = self._session
+        return f"{session.info.get('job')} {session.objects.unread_errors.cell_of(number, thread)}"
 
     def _on_closed(self) -> None:
         if self.connection.error is not None:

@@ -341,15 +341,15 @@ class Requests:
         self._link.send(client_node.AskDriver(0, query, self._link.info["driver"]))
 
     def ask_worker(self, worker: ClientNumber, query: DriverQuery[T], on_delay: Callable[[], None]) -> T:
-        """Ask a worker, and wait as long as it exists. Raises SessionError if it has ended."""
+        """Ask a worker, and wait as long as it exists. Raises SessionError if it has ended.
+
+        `on_delay` is called after each `REPEAT_QUERY_S`.
+        """
         request = client_node.AskDriver(0, query, worker)
 
         def wait(reply: Reply) -> None:
-            for count in itertools.count():
-                if self._wait(reply, REPEAT_QUERY_S) or self._link.ended:
-                    return
-                if not count:
-                    on_delay()
+            while not (self._wait(reply, REPEAT_QUERY_S) or self._link.ended):
+                on_delay()
                 self._link.send(client_node.AskDriver(request.request, StillThere(), worker))
 
         return self._ask(request, wait).result(query.result_type)

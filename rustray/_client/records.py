@@ -348,6 +348,8 @@ class TaskMetrics:
     failed: int = 0
     cancelled: int = 0
     retried: int = 0
+    succeeded: int = 0
+    latest: tuple[int, int] | None = None  # the `number` and the `thread` of one of these tasks
 
     def answered(self, first: Task, count: int, elapsed: float, now: float) -> None:
         """Add `count` results that came together. The tasks ran for `elapsed` seconds in total.
@@ -355,8 +357,9 @@ class TaskMetrics:
         Workers collect results for a millisecond, so the waiting time of the first task is about right for all.
         """
         self.waits.add(max(0.0, now - elapsed - first.submitted), count)
+        self.latest = first.number, first.thread
 
-    def take(self, name: str) -> list[OwnerMetrics]:
+    def take(self, name: str, caller_of: Callable[[int, int], str]) -> list[OwnerMetrics]:
         """Return a row with the counters since the last call, or no row if nothing has happened."""
         if not (self.waits.count or self.failed or self.cancelled or self.retried):
             return []
@@ -368,8 +371,10 @@ class TaskMetrics:
             failed=self.failed,
             cancelled=self.cancelled,
             retried=self.retried,
+            succeeded=self.succeeded,
+            caller=caller_of(*self.latest) if self.latest else "",
         )
-        self.failed = self.cancelled = self.retried = 0
+        self.failed = self.cancelled = self.retried = self.succeeded = 0
         return [taken]
 
 

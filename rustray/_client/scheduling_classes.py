@@ -75,7 +75,7 @@ def scheduling_class(
         "resources": resources,
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(changes),
+        "import_key": import_key(changes, env_key),
         "devices": process_context.changed_devices(changes),
         "recipes": list(recipes),
         "spreads": not is_cell,

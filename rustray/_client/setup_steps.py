@@ -6,6 +6,7 @@
 3. The versions are a part of the environment's key, so other versions get other workers. A workspace and a Dask worker
    cannot be replaced. They run a new version after the old one, as the driver has done.
 4. A worker passes its steps on to the tasks that it submits.
+5. The last step has the settings that a notebook has made in libraries. It is chosen for each piece of work.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ HOOK = "worker_process_setup_hook"
 SETTINGS = "the settings that the notebook has made in libraries"
 """The name of the step that RustRay writes itself."""
 _KEY_SEPARATOR = b"+setup:"
+_COLD = b"+cold"
 
 
 class StepKey(NamedTuple):
@@ -77,6 +79,10 @@ class Step(NamedTuple):
         A worker undoes these changes before the step. Otherwise a step that extends `PATH` would do so twice.
     outdated : frozenset of str
         The environment variables that the driver has changed since. The step must not set them back.
+    has_key : bool
+        Whether the step counts for the cache and resume.
+    needs_cold_workers : bool
+        The step must see which libraries the work imports, so a warm worker must not have imported them.
     """
 
     name: str
@@ -88,10 +94,27 @@ class Step(NamedTuple):
     folder: str
     assigned: list[AssignedVariable]
     outdated: frozenset[str] = frozenset()
+    has_key: bool = True
+    needs_cold_workers: bool = False
 
 
 _steps: dict[str, Callable[[], Step]] = {}
 """The steps for the tasks that this process submits, in the order of their last runs."""
+_of_thread = threading.local()
+
+choose_settings: Callable[[Session, object], None] | None = None
+"""A notebook sets this function. It gets the code of the next work, and calls `use_settings`."""
+
+
+def prepare_for(session: Session, code: object) -> None:
+    """Call this before the steps are read for a function or a class of the user."""
+    if choose_settings is not None and not session.is_worker:
+        choose_settings(session, code)
+
+
+def use_settings(step: Step | None) -> None:
+    """Set the step `SETTINGS` for the work that this thread is about to send."""
+    _of_thread.settings = step
 
 
 def register(name: str, describe: Callable[[], Step]) -> None:
@@ -106,11 +129,14 @@ def remove(name: str) -> None:
 
 
 def has_steps() -> bool:
-    return bool(_steps)
+    """The notebook's settings do not count."""
+    return bool(_steps.keys() - {SETTINGS})
 
 
 def current_steps() -> list[Step]:
-    return [describe() for describe in _steps.copy().values()]
+    steps = [describe() for describe in _steps.copy().values()]
+    settings = getattr(_of_thread, "settings", None)
+    return steps if settings is None else [*steps, settings]
 
 
 def call_step(function: Callable[[], object]) -> None:
@@ -121,15 +147,19 @@ def call_step(function: Callable[[], object]) -> None:
 
 def key_with_setup(env_key: bytes) -> bytes:
     """Add the versions of the present steps to the key of a runtime environment."""
-    if not _steps:
+    if not (steps := current_steps()):
         return env_key
-    return env_key + _KEY_SEPARATOR + _digest(current_steps())
+    return env_key + _KEY_SEPARATOR + _digest(steps) + _COLD * any(step.needs_cold_workers for step in steps)
+
+
+def needs_cold_workers(env_key: bytes) -> bool:
+    return env_key.endswith(_COLD)
 
 
 def key_for_new_workers(env_key: bytes) -> bytes:
     """Return a key that no worker has yet. Its workers run the present steps, and only the tasks with this key."""
     plain, _digest = split_key(env_key)
-    return plain + _KEY_SEPARATOR + os.urandom(16)
+    return plain + _KEY_SEPARATOR + os.urandom(16) + _COLD * needs_cold_workers(env_key)
 
 
 def split_key(env_key: bytes) -> tuple[bytes, bytes]:
@@ -144,9 +174,8 @@ def _digest(steps: list[Step]) -> bytes:
 
 def with_setup(session: Session, code: Packed, keep: Keep | None = None) -> Packed:
     """Return a pickle that runs the missing steps, and then gives the same value as `code`."""
-    if not _steps:
+    if not (steps := current_steps()):
         return code
-    steps = current_steps()
     stored = session.code.shorten(Packed(pickle.dumps(steps, 5), (), ()), keep, is_for_calls=False)
     wrapper = OnArrival(_load_after_setup, _digest(steps), stored.pickle, code.pickle)
     return Packed(pickle.dumps(wrapper, 5), (), [*code.refs, *stored.refs])
@@ -221,6 +250,8 @@ class WorkerSteps:
             except (Exception, SystemExit) as error:
                 self._failures[step.version] = error
         cause = self._failures[step.version]
+        if step.name == SETTINGS and isinstance(cause, RuntimeEnvSetupError):
+            raise RuntimeEnvSetupError(*cause.args) from cause.__cause__
         remedy = "Correct the cause, and run your setup again, from its first step."
         if step.name == HOOK:
             remedy = "Correct the cause, and call shutdown() and init()."
@@ -230,14 +261,25 @@ class WorkerSteps:
         ) from cause
 
     def _run(self, step: Step) -> None:
-        before = contextvars.copy_context()
         self._called_by_import.clear()
-        with self.around_step(), _in_folder_of(step), _variables_of(step), _settings_of(step):
+        with (
+            self.keeping_context(),
+            self.around_step(),
+            _in_folder_of(step),
+            _variables_of(step),
+            _settings_of(step),
+        ):
             with setup_values.loading_step():
                 function = copies.Copy(step.code).value
             if step.name not in self._called_by_import:
                 with setup_values.assigned_by(function):
                     call_step(function)
+
+    @contextlib.contextmanager
+    def keeping_context(self) -> Iterator[None]:
+        """Let the later tasks have the context variables that this block creates."""
+        before = contextvars.copy_context()
+        yield
         after = contextvars.copy_context()
         self._context |= {variable: after[variable] for variable in after if variable not in before}
 

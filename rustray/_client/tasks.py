@@ -391,7 +391,10 @@ class Tasks:
 
     def _mark_failed(self, task: Task, error: bytes) -> None:
         task.move(CANCELLED if task.cancelled else FAILED)
+        if self._link.ended is not None:
+            return  # its outcome is unknown. For example, a detached actor still runs the calls that it has received
         metrics = task.target.metrics_of(task)
+        metrics.latest = task.number, task.thread
         if task.cancelled:
             metrics.cancelled += task.target.is_counted
         elif task.method != TERMINATE:  # its error only shows that the actor has ended

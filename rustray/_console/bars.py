@@ -222,3 +222,8 @@ def cut_line(line: str, columns: int) -> str:
         space = max(SHORT_NAME, columns - len(percent + drawing + rest) - 1)
         line = (name if len(name) <= space else f"{name[: space - 1]}…") + percent + drawing + rest
     return line if len(line) < columns else line[: max(0, columns - 2)] + "…"
+
+
+def page_link(run_id: str) -> str:
+    """Return the link from a card to the page of its run. Only JupyterLab can open it (`cards.ts`)."""
+    return f'<small><a href="#rustray-run-{escape(run_id)}">Open its page</a></small>'

@@ -19,6 +19,12 @@ MIN_SHARE = 0.002
 MIN_TEXT_SHARE = 0.02
 """Calls with a smaller share of the time are left out of the flame graph, and of its text."""
 ROW_PIXELS = 20
+WHOLE = "the whole"
+"""The `source` of a loop, a function or a cell begins with these words."""
+WITHOUT_LINES = (
+    "Single lines need py-spy in the workers, and its permission to read them. It misses most short tasks, and all "
+    "coroutines."
+)
 
 Stack = tuple[SourceLine, ...]
 """The outermost call comes first. It has the name of the task, and no file."""
@@ -75,7 +81,10 @@ class Profile:
         return sum(self._stacks.copy().values())
 
     def lines(self) -> list[HotLine]:
-        """Return the lines of the user's code as (seconds, place, source). The slowest line comes first."""
+        """Return the lines of the user's code as (seconds, place, source). The slowest line comes first.
+
+        Time that py-spy has not sampled belongs to a whole loop or function. Its source then begins with "the whole".
+        """
         times: dict[SourceLine, float] = defaultdict(float)
         for stack, seconds in self._stacks.copy().items():
             if own := [frame for frame in stack if is_own_file(frame.file)]:
@@ -94,6 +103,10 @@ class Profile:
             return "The profile is empty: no task has run for a few milliseconds and ended inside the block."
         return f"Profile: {duration(self.seconds)} in {counted(len(self._workers), 'worker')}"
 
+    def _notes(self) -> list[str]:
+        lines = self.lines()
+        return [WITHOUT_LINES] if lines and lines[0].source.startswith(WHOLE) else []
+
     def _hot_rows(self) -> list[tuple[str, str, str, str]]:
         total = self.seconds
         lines = self.lines()[:SHOWN_LINES]
@@ -109,7 +122,15 @@ class Profile:
         ]
         width = max((len(row[2]) for row in rows), default=0)
         lines = [f"{share:>5} {time:>10}  {place:<{width}}  {source}" for share, time, place, source in rows]
-        return "\n".join([self._title(), *calls, *(["Hottest lines of your code"] if lines else []), *lines])
+        return "\n".join(
+            [
+                self._title(),
+                *calls,
+                *(["Hottest lines of your code"] if lines else []),
+                *lines,
+                *self._notes(),
+            ]
+        )
 
     def _repr_html_(self) -> str:
         total = self.seconds
@@ -124,13 +145,16 @@ class Profile:
             f'text-overflow:ellipsis">{escape(_label(box))}</div>'
             for box in boxes
         )
+        table = html_table(("share", "time", "hottest lines", "code"), rows, (0, 1)) if rows else ""
+        notes = "".join(f"<small>{note}</small>" for note in self._notes())
         height = ROW_PIXELS * (1 + max(box.depth for box in boxes))
         return (
             f"<div><b>{self._title()}</b>. Width is time. Your code is orange, and libraries are blue.</div>"
             '<div style="max-height:400px;overflow-y:auto;margin:6px 0;width:100%">'
             f'<div style="position:relative;height:{height}px;color:#000;white-space:nowrap;text-indent:4px;'
             f'font:12px/{ROW_PIXELS - 1}px sans-serif">{drawn}</div></div>'
-        ) + (html_table(("share", "time", "hottest lines", "code"), rows, (0, 1)) if rows else "")
+            f"{table}{notes}"
+        )
 
 
 def _label(box: Box) -> str:

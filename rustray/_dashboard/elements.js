@@ -137,7 +137,7 @@ class List {
     const earlier = this.rows;
     this.rows = new Map();
     for (const row of rowsOf(table.rows)) {
-      const key = row.target || row.name;
+      const key = `${row.target || row.name} ${row.origin}`;
       const shown = earlier.get(key) ?? new ListRow(row.target && (() => this.onOpen(row.target)));
       shown.update(row, parts.filter((part) => part.y === row.y));
       this.rows.set(key, shown);

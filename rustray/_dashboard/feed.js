@@ -4,9 +4,11 @@
 //
 // - data-rustray-panel: the name of a panel
 // - data-rustray-value: the key of a value above a plot. data-rustray-number is the value as a plain number.
-// - data-rustray-state: "connecting", "live", "reconnecting" or "ended". The element around all panels has it.
+// - data-rustray-state: "connecting", "live", "late", "reconnecting" or "ended". The element around all panels has it.
+//   A "late" page gets data, but what it shows is old.
 
 const OVERVIEW = "overview";
+const CONNECTED_STATES = ["live", "late"];
 
 class Panels {
   // `items` come from `rustray._dashboard.plots.items`. If they have tabs, they are the overview.
@@ -91,8 +93,8 @@ class Panels {
   }
 
   updateAlerts() {
-    const isLive = this.element.dataset.rustrayState === "live";
-    const alerts = isLive ? rowsOf(this.all.get("health")?.table?.alerts) : (this.outage?.alerts ?? []);
+    const isConnected = CONNECTED_STATES.includes(this.element.dataset.rustrayState);
+    const alerts = isConnected ? rowsOf(this.all.get("health")?.table?.alerts) : (this.outage?.alerts ?? []);
     // One button restarts all dead processes.
     const withButton = this.outage && alerts.find((alert) => alert.can_restart);
     const rows = alerts.map((alert) => ({ ...alert, hasButton: alert === withButton }));
@@ -136,7 +138,7 @@ class Panels {
 
   setState(state, text) {
     this.element.dataset.rustrayState = state;
-    for (const name of ["runs", "tasks"]) this.all.get(name)?.setOutdated(state !== "live");
+    for (const name of ["runs", "tasks"]) this.all.get(name)?.setOutdated(!CONNECTED_STATES.includes(state));
     setText(this.status, text);
     this.updateAlerts();
   }

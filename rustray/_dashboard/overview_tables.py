@@ -113,7 +113,7 @@ def _function_row(row: ProgressRow, errors: Sequence[ErrorGroup], now: float) ->
         state=state,
         color=OF_RUNS[state],
         name=row.name,
-        origin="tasks",
+        origin="earlier tasks" if row.is_earlier else "tasks",
         bar=task_bar(row),
         details=", ".join(
             filter(None, [*counts, f"{row.lost:,} missing" if row.lost else "", time_left(row.remaining_s)])

@@ -130,10 +130,11 @@ class Panel {
     if (!isPaused) this.showWholeStream();
   }
 
-  // The table chooses the span, so that it fits the length of the tasks.
+  // The table chooses the span, so that it fits the length of the tasks. In an idle cluster, it ends in the past.
   showWholeStream() {
     this.isResetting = true;
-    this.stream.x_range.setv({ start: -this.stream.tags[0].span, end: 0 });
+    const { span, end } = this.stream.tags[0];
+    this.stream.x_range.setv({ start: end - span, end });
     this.isResetting = false;
   }
 

@@ -285,7 +285,7 @@ def tasks_plot(sources: Sources) -> LayoutDOM:
     """Draw a bar per task in the colour of its function. Failed tasks have an outline, and a cross at their end."""
     plot = bare_plot(
         "",
-        tags=[{"span": STREAM_S}],
+        tags=[{"span": STREAM_S, "end": 0}],
         name="gantt",
         height=None,
         sizing_mode="stretch_both",

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from statistics import median_low
 from typing import TypedDict
 
+from rustray._base.metrics.call_counts import ENDS
 from rustray._base.metrics.errors import ErrorGroup
-from rustray._base.metrics.functions import PAUSE_S
 from rustray._base.metrics.task_events import RUNNING, EventPage
 from rustray._base.metrics.usage_history import Buckets
 from rustray._base.model.health import HealthReport
@@ -17,6 +17,7 @@ from rustray._base.model.ids import is_internal_code
 from rustray._base.model.rows import (
     ActorRow,
     ClusterSample,
+    FailedCount,
     FunctionRow,
     JobRow,
     LevelRow,
@@ -317,7 +318,7 @@ class TaskTimeline(AnswerReader[EventPage]):
 
 # The progress of each function: finished and remaining tasks, tasks per second, and the estimated time left.
 #
-# Counting starts when a function gets tasks after a pause. A map brings its own numbers.
+# The head decides where a count starts (`CallCounts`). A map brings its own numbers.
 
 RATE_S = 10.0
 """The rate is an average over this time."""
@@ -326,8 +327,6 @@ SLOW_S = RATE_S / 2
 SHOWN_S = 86_400.0
 """How long a function without tasks stays in the list."""
 
-ENDS = ("finished", "failed", "cancelled", "lost")
-"""Counters of ended tasks, by outcome."""
 REPORT_S = 2.5
 """Within this time both the workers and the owners of a task have reported its end."""
 
@@ -348,6 +347,8 @@ class ProgressRow:
         Seconds since the epoch.
     lost
         The tasks that were unfinished when their program ended.
+    is_earlier
+        Whether these are the calls of an earlier cell or script. The function then has a further row.
     """
 
     name: str
@@ -362,6 +363,7 @@ class ProgressRow:
     last_active: float
     is_map: bool = False
     lost: int = 0
+    is_earlier: bool = False
 
     @property
     def active(self) -> bool:
@@ -375,6 +377,7 @@ class _FunctionProgress:
     counters: Mapping[str, float] = field(default_factory=dict)
     """The latest answer."""
     maps: Sequence[MapRow] = ()
+    failed_count: FailedCount | None = None
     start_counters: dict[str, float] = field(default_factory=lambda: dict.fromkeys(ENDS, 0))
     """The counters when the present count started."""
     start_ahead: float = 0
@@ -383,7 +386,7 @@ class _FunctionProgress:
     """(time, finished and failed tasks of this count)"""
 
     def ended(self, name: str) -> int:
-        return int(self.counters[name] - self.start_counters[name])
+        return max(0, int(self.counters[name] - self.start_counters[name]))
 
     def remaining(self, now: float) -> tuple[int, int]:
         """Return (running, waiting).
@@ -415,8 +418,9 @@ class Progress(AnswerReader[Iterable[FunctionRow]]):
         known, self._functions = self._functions, {}
         for row in answer:
             if not is_internal_code(row["name"]):
-                function = known.get(row["name"]) or _first_seen(row, now)
+                function = known.get(row["name"]) or _FunctionProgress(min(now, row["last"]), last_end=now)
                 self._functions[row["name"]] = function
+                _follow_count(function, row, now)
                 _count(function, _task_counters(row), now)
                 function.maps = row["maps"]
                 if function.maps:
@@ -425,6 +429,11 @@ class Progress(AnswerReader[Iterable[FunctionRow]]):
     def current(self, now: float) -> list[ProgressRow]:
         """Return active functions first, then recently active ones."""
         rows = [row for name, function in self._functions.items() for row in _rows(name, function, now)]
+        rows += [
+            _earlier_row(name, function.failed_count)
+            for name, function in self._functions.items()
+            if function.failed_count
+        ]
         shown = (row for row in rows if row.active or now - row.last_active < SHOWN_S)
         return sorted(shown, key=lambda row: (not row.active, -row.last_active, row.name))
 
@@ -437,40 +446,48 @@ def _task_counters(row: FunctionRow) -> Mapping[str, float]:
     return counters
 
 
-def _first_seen(row: FunctionRow, now: float) -> _FunctionProgress:
-    """Start the count at the function's latest pause, which this reader has not seen."""
-    function = _FunctionProgress(last_active=min(now, row["last"]), last_end=now)
-    if before := row.get("before_pause"):
-        function.counters = _task_counters(row)
-        function.start_counters = {name: before[name] for name in ENDS}
-        function.start_ahead = before["ahead"]
-    return function
+def _follow_count(function: _FunctionProgress, row: FunctionRow, now: float) -> None:
+    """Start anew if the head has begun another count."""
+    function.failed_count = row.get("failed_count")
+    before = row.get("before_count", {})
+    start: dict[str, float] = {name: before.get(name, 0) for name in ENDS}
+    function.start_ahead = before.get("ahead", 0)
+    if start != function.start_counters:
+        function.start_counters = start
+        function.last_end = now
+        function.points.clear()
+        if function.counters:
+            function.points.append((now, 0))
 
 
 def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) -> None:
     previous = function.counters or row
     has_changed = any(row[name] != previous[name] for name in ENDS)
     if row["running"] or row["waiting"] or has_changed:
-        # If the panel was hidden, a long time since the last answer is not a pause.
-        was_active = bool(function.counters) and (previous["running"] or previous["waiting"])
-        # Workers and owners report the same tasks. The later report brings no new tasks.
-        is_late = abs(row["ahead"] - function.start_ahead) < abs(previous["ahead"] - function.start_ahead)
-        if now - function.last_active > PAUSE_S and not was_active and not is_late:
-            function.start_counters = {name: previous[name] for name in ENDS}
-            function.start_ahead = previous["ahead"]
-            function.points.clear()
-            function.points.append((now, 0))
-            function.last_end = now
         function.last_active = now
     if has_changed:
         function.last_end = now
-    for name in ENDS:
-        if row[name] < previous[name]:  # a new leader has lower counters: keep what was counted so far
-            function.start_counters[name] += row[name] - previous[name]
     function.counters = row
     function.points.append((now, function.ended("finished") + function.ended("failed")))
     while len(function.points) > 2 and function.points[1][0] < now - RATE_S:
         function.points.popleft()
+
+
+def _earlier_row(name: str, count: FailedCount) -> ProgressRow:
+    return ProgressRow(
+        name,
+        count["done"],
+        count["failed"],
+        count["cancelled"],
+        running=0,
+        waiting=0,
+        total=count["done"] + count["failed"] + count["cancelled"] + count["lost"],
+        rate=0.0,
+        remaining_s=None,
+        last_active=count["last"],
+        lost=count["lost"],
+        is_earlier=True,
+    )
 
 
 def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRow]:

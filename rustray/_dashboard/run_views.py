@@ -7,6 +7,7 @@ import shlex
 from dataclasses import dataclass
 from html import escape
 
+from rustray._base.errors import ResumeError
 from rustray._base.model.runs import ID_DIGITS, Failure, Run, RunDetails
 from rustray._base.text import clock, colours, counted, state_and_time, time_left
 from rustray._base.text.usage import element_times, usage_lines, work_text
@@ -29,7 +30,9 @@ def summary(run: Run) -> str:
         elif has_failed_in_notebook and run.done:
             # Unlike the card, this record does not show whether a write has failed, or the iterator of the `for` line.
             parts[0] = f"{run.done:,} of {run.total:,} ran before the error"
-        if unfinished := _unfinished(run):
+        if run.error.startswith(f"{ResumeError.__name__}:"):
+            parts.append("not resumed")
+        elif unfinished := _unfinished(run):
             parts.append(f"{unfinished:,} {'missing' if run.state == 'lost' else 'stopped'}")
         parts.append(time_left(run.remaining_s))
     elif run.kind == "workspace":
@@ -64,6 +67,8 @@ def short_line(run: Run) -> str:
         counts = summary(run._replace(running=0))
         # Without a total, the counts do not show that work is missing.
         return f"{run.state}, {counts}" if run.total is None and not run.is_active else counts
+    if run.state == "ended":  # several actors may have had the same name
+        return f"ended, started {clock(run.started)}"
     return state_text(run)
 
 

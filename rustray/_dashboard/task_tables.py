@@ -73,10 +73,10 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
         key=lambda pair: pair[1].end - pair[1].start,
     )
     bars = sorted(longest, key=lambda pair: pair[1].start)
-    unit, unit_s = _time_unit(stream.span)
+    unit, unit_s = _time_unit(stream.span, idle_s=now - end)
 
     def position(time: float) -> float:
-        return round((time - end) / unit_s, 2 if unit_s == 1 else 4)
+        return round((time - now) / unit_s, 2 if unit_s == 1 else 4)
 
     marks = event_marks(answers["health"], end, stream.span)
     return {
@@ -96,21 +96,21 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
             ("lane", "ago"),
             ((lane, position(min(end, bar.end))) for lane, bar in bars if bar.outcome == "failed"),
         ),
-        "marks": {**marks, "ago": [ago / unit_s for ago in cast(list[float], marks["ago"])]},
+        "marks": {**marks, "ago": [position(end + ago) for ago in cast(list[float], marks["ago"])]},
         "values": _task_values(answers, stream, now, workers=len(workers)),
         "legend": legend([*_function_legend(answers, stream), *_outcome_legend(stream)]),
         "note": note("" if bars else "No tasks yet"),
         "set": {
             "lanes": {"factors": sorted(lanes.values(), reverse=True)},
-            "gantt": {"tags": [{"span": stream.span / unit_s}]},
+            "gantt": {"tags": [{"span": stream.span / unit_s, "end": position(end)}]},
             "gantt_labels": {"format": f"%f {unit}"},
         },
     }
 
 
-def _time_unit(span: float) -> tuple[str, int]:
-    """Return the unit of the time axis, and its seconds."""
-    if span <= 60:
+def _time_unit(span: float, idle_s: float) -> tuple[str, int]:
+    """Return the unit of the time axis, and its seconds. The axis ends `idle_s` before the present."""
+    if span <= 60 and idle_s <= 240:
         return "s", 1
     if span <= 3600:
         return "min", 60
@@ -202,7 +202,7 @@ TASK_STATES = {"done": DONE, "failed": FAILED, "cancelled": CANCELLED, "running"
 
 def progress_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "function_metrics"."""
-    rows = [row for row in answers["function_metrics"] if row.total != 0]
+    rows = [row for row in answers["function_metrics"] if row.total != 0 and not row.is_earlier]
     shown = rows[:FUNCTIONS_SHOWN]
     return {
         "parts": bar_parts(map(task_bar, shown), "state", "count", "function"),

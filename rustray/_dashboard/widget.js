@@ -140,8 +140,46 @@ function details(model, server, target) {
   });
 }
 
+// Shows the kernel's tables. It decodes one message at a time, and then takes the newest. So a slow page skips some.
+class KernelTables {
+  time = 0; // of the tables that the panels show, in seconds since the epoch by the kernel's clock
+  isWanted = true;
+
+  constructor(model, onTables) {
+    this.model = model;
+    this.onTables = onTables;
+    this.first = model.get("tables");
+    this.arrived = performance.now();
+    this.delay = Infinity; // the shortest time from the kernel to this page, including the difference of their clocks
+  }
+
+  onMessage() {
+    this.arrived = performance.now();
+  }
+
+  // Seconds since the kernel has computed the tables that the panels show.
+  get age() {
+    // The first tables may have waited in the kernel for long. Only the two clocks can give their age.
+    const now = this.delay === Infinity ? Date.now() / 1000 : performance.now() / 1000 - this.delay;
+    return now - this.time;
+  }
+
+  async show() {
+    if (this.isDecoding) return;
+    this.isDecoding = true;
+    const [bytes, arrived] = [this.model.get("tables"), this.arrived];
+    const { time, tables } = await decompressed(bytes).json().finally(() => (this.isDecoding = false));
+    if (!this.isWanted) return;
+    if (time < this.time) this.delay = Infinity; // the kernel's clock was set back
+    if (bytes !== this.first) this.delay = Math.min(this.delay, arrived / 1000 - time);
+    this.time = time;
+    this.onTables(tables);
+    if (bytes !== this.model.get("tables")) this.show();
+  }
+}
+
 // Draws the panels, and returns a function that removes them.
-async function draw(model, el) {
+async function draw(model, el, key) {
   const items = model.get("items");
   let panels;
   try {
@@ -157,20 +195,20 @@ async function draw(model, el) {
     panels.update(tables);
     panels.setState("live", "The kernel of this cell has stopped. The data now comes from the Jupyter server.");
   });
-  let newest = 0;
-  let dataTime = 0; // of the kernel's tables that the panels show
-  const showTables = async () => {
-    const number = ++newest;
-    const { time, tables } = await decompressed(model.get("tables")).json();
-    if (number !== newest) return;
-    dataTime = time;
-    panels.update(tables);
+  const showAge = () => {
+    const { age } = kernelTables;
+    if (1000 * age >= STALE_MS) panels.setState("late", `This data is ${Math.round(age)} s old.`);
   };
+  const kernelTables = new KernelTables(model, (tables) => {
+    panels.update(tables);
+    showAge();
+  });
   const update = () => {
     lastUpdate = Date.now();
     hasKernel = true;
     server.leave();
-    if (visible) showTables();
+    kernelTables.onMessage();
+    if (visible) kernelTables.show();
   };
   const onCluster = () => {
     server.cluster &&= model.get("cluster");
@@ -181,8 +219,8 @@ async function draw(model, el) {
   model.on("change:skipped", onSkipped);
   model.on("change:tables", update);
   model.on("change:cluster", onCluster);
-  await showTables();
-  el.classList.add(`rustray-live-${model.get("key")}`); // hides the picture, see `picture.py`
+  await kernelTables.show();
+  el.classList.add(`rustray-live-${key}`); // hides the picture, see `picture.py`
 
   // The kernel sends data only while it receives these messages. Some contain a picture, which the notebook file keeps.
   let lastPicture = 0;
@@ -191,7 +229,7 @@ async function draw(model, el) {
     const showsKernelData = hasKernel && !server.live && !model.get("ended");
     const needsPicture = showsKernelData && Date.now() - lastPicture >= PICTURE_MS;
     if (needsPicture) lastPicture = Date.now();
-    const time = dataTime;
+    const { time } = kernelTables;
     const picture = needsPicture ? await panels.picture() : "";
     try {
       model.send({ picture, time });
@@ -204,7 +242,7 @@ async function draw(model, el) {
     visible = now;
     lastUpdate = Date.now();
     reportVisible();
-    if (visible && hasKernel) showTables();
+    if (visible && hasKernel) kernelTables.show();
   });
   const reports = setInterval(reportVisible, VISIBLE_INTERVAL_MS);
 
@@ -223,6 +261,7 @@ async function draw(model, el) {
       panels.setState("ended", `No data from the kernel for ${seconds} s. If the kernel was restarted, run the cell again.`);
     } else if (model.get("problem")) panels.setState("reconnecting", model.get("problem"));
     else if (silent >= STALE_MS) panels.setState("reconnecting", "Waiting for new data …");
+    else showAge();
   };
   const checks = setInterval(checkConnection, 1000);
 
@@ -232,7 +271,7 @@ async function draw(model, el) {
   }, OUTAGE_MS);
 
   return () => {
-    newest++; // tables that are being decompressed have no panels any longer
+    kernelTables.isWanted = false; // tables that are being decompressed have no panels any longer
     model.off("change:tables", update);
     model.off("change:skipped", onSkipped);
     model.off("change:cluster", onCluster);
@@ -248,6 +287,7 @@ async function draw(model, el) {
 // Announces this page, and resolves when the kernel has sent the plots. A busy kernel may answer only after its cells.
 function plotsReceived(model, el, signal) {
   return new Promise((resolve) => {
+    if (signal.aborted) return;
     if (model.get("bokehjs_gz")?.byteLength) return resolve(null);
     const announce = () => {
       try {
@@ -276,12 +316,17 @@ function plotsReceived(model, el, signal) {
 export default {
   // JupyterLab adds the element to the page after this function has returned.
   render({ model, el }) {
-    el.classList.add(`rustray-widget-${model.get("key")}`); // see `picture.py`
+    const key = model.get("key");
+    el.classList.add(`rustray-widget-${key}`); // see `picture.py`
     el.textContent = "Loading the dashboard …";
     const removal = new AbortController();
-    const drawn = plotsReceived(model, el, removal.signal)
-      .then(() => laidOut(el))
-      .then(() => draw(model, el));
+    const start = async () => {
+      const channel = key ? await model.widget_manager.get_model(key) : model; // see `PanelsChannel`
+      await plotsReceived(channel, el, removal.signal);
+      await laidOut(el);
+      return draw(channel, el, key);
+    };
+    const drawn = start();
     return () => {
       removal.abort();
       drawn.then((remove) => remove());

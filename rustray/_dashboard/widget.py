@@ -12,7 +12,6 @@ import gzip
 import logging
 import threading
 import time
-import uuid
 from functools import cache
 from html import escape
 from pathlib import Path
@@ -20,6 +19,7 @@ from typing import TypedDict
 
 import anywidget
 import bokeh
+import ipywidgets
 import msgspec
 import traitlets
 from IPython.display import display
@@ -49,7 +49,7 @@ UNCONFIRMED_ROUNDS = 4
 only one of this many updates. It gets even fewer if its tables exceed UNCONFIRMED_BYTES_PER_S."""
 
 
-def _compress(tables: dict[str, PanelTable], widget: PanelsWidget) -> bytes:
+def _compress(tables: dict[str, PanelTable], widget: PanelsChannel) -> bytes:
     message = {"time": widget.data_time, "tables": tables}
     data = gzip.compress(msgspec.json.encode(message), compresslevel=6, mtime=0)
     widget.unpaid_bytes = len(data)
@@ -60,8 +60,11 @@ def _decompress(data: bytes, _widget: object) -> object:
     return msgspec.json.decode(gzip.decompress(data))["tables"]
 
 
-class PanelsWidget(anywidget.AnyWidget):
-    """The state that the kernel shares with `widget.js`.
+class PanelsChannel(ipywidgets.Widget):  # type: ignore[misc]
+    """The state that the kernel shares with `widget.js`. It has no view.
+
+    The model of an anywidget cannot carry this state. If a busy page takes over 2 s to load its script, that model
+    drops all later messages. A plain model of ipywidgets loads no script.
 
     Attributes
     ----------
@@ -73,14 +76,11 @@ class PanelsWidget(anywidget.AnyWidget):
         Why the updates have ended, or "".
     skipped
         Counts the updates that were left out to save memory. So an open page knows that the kernel is running.
-    key
-        Identifies the picture of this widget.
     cluster
         The cluster's name, or "" if it has none. After the kernel has stopped, the page gets the data of the cluster
         with this name from the Jupyter server.
     """
 
-    _esm = script_with(Path(__file__).with_name("widget.js"))
     data_time = 0.0
     """When the tables were computed, in seconds since the epoch."""
     unpaid_bytes = 0.0
@@ -93,7 +93,17 @@ class PanelsWidget(anywidget.AnyWidget):
     problem = traitlets.Unicode().tag(sync=True)
     ended = traitlets.Unicode().tag(sync=True)
     cluster = traitlets.Unicode().tag(sync=True)
+
+
+class PanelsView(anywidget.AnyWidget):
+    """Brings `widget.js` to the page. `key` is the id of its `PanelsChannel`, and also identifies its picture."""
+
+    _esm = script_with(Path(__file__).with_name("widget.js"))
     key = traitlets.Unicode().tag(sync=True)
+
+
+class ViewWithChannel(PanelsView, PanelsChannel):
+    """For marimo, which has only anywidgets, and no time limit for their scripts. Its `key` is empty."""
 
 
 def _fits_our_anywidget(served: str) -> bool:
@@ -133,7 +143,7 @@ class Dashboard:
     tables
         Their latest tables.
     widget
-        The widget that shows them.
+        The channel that sends them to the page.
     seen
         When its page last reported that it is visible, in monotonic seconds.
     """
@@ -157,10 +167,15 @@ class Dashboard:
         self.in_marimo = False
         self._items = items(panels, is_overview=is_overview)
         self._picture: Picture | None = None
-        self.widget = PanelsWidget(cluster=cluster, key=uuid.uuid4().hex)
-        self.widget.on_msg(self._on_message)
-        if kernel_shell() is not None:
+        self.widget: PanelsChannel
+        self._view: PanelsView
+        if kernel_shell() is None:
+            self.widget = self._view = ViewWithChannel(cluster=cluster)
+        else:
+            self.widget = PanelsChannel(cluster=cluster)
+            self._view = PanelsView(key=self.widget.model_id)
             receive_without_events(self.widget)
+        self.widget.on_msg(self._on_message)
 
     def _on_message(self, _widget: object, message: _PageMessage, _buffers: object) -> None:
         if self._updater.has_ended and is_connected():  # the notebook has connected to a cluster again
@@ -209,8 +224,8 @@ class Dashboard:
         served = anywidget_version(kernel_connection_file()) if is_interactive() else ""
         if shell is not None and self._picture is None:
             # First, because the page may answer at once.
-            self._picture = Picture(shell, self.widget.key, advice=_advice_for_plots(served))
-        data, metadata = self.widget._repr_mimebundle_()  # type: ignore[misc]
+            self._picture = Picture(shell, self._view.key, advice=_advice_for_plots(served))
+        data, metadata = self._view._repr_mimebundle_()  # type: ignore[misc]
         display({**data, "text/plain": repr(self)}, metadata=metadata, raw=True)
         if self._picture is not None:
             self._picture.display()
@@ -218,11 +233,11 @@ class Dashboard:
                 # After "Run All", the announcement of the page would wait behind the last cell.
                 self._updater.on_visible(self)
 
-    def _display_(self) -> PanelsWidget:
+    def _display_(self) -> PanelsView:
         """Return the object that marimo shows."""
         self.in_marimo = True
         self._updater.on_visible(self)  # its pages always show widgets
-        return self.widget
+        return self._view
 
 
 class _Updater:

@@ -1,11 +1,14 @@
 """Keras: a model is sent with the user's own layers, losses, metrics and functions.
 
 Keras pickles a model as a `.keras` file, which is a ZIP archive. It contains only the names of the user's code,
-so no process can load it unless that code is registered there.
+so no process can load it unless that code is registered there. It also lacks the attributes that the user has
+assigned, such as a threshold or a date.
 """
 
 from __future__ import annotations
 
+import functools
+import inspect
 import io
 import json
 import zipfile
@@ -15,8 +18,11 @@ from typing import Any
 
 import keras
 
+from rustray._base.model.atoms import ATOMS
 from rustray._integrations import NotSendable, Reduced, Reducer, package_of
 from rustray.stable import stable_name
+
+_DATA_PACKAGES = frozenset({"datetime", "decimal", "numpy", "pandas", "pathlib"})
 
 
 def find_reducer(kind: Any) -> Reducer | None:
@@ -33,7 +39,61 @@ def _reduce_model(model: Any) -> Reduced:
     metadata = json.loads(members["metadata.json"])
     metadata.pop("date_saved", None)
     members["metadata.json"] = json.dumps(metadata).encode()
-    return _model, (load, members, _custom_objects(model, members["config.json"].decode()))
+    arguments = load, members, _custom_objects(model, members["config.json"].decode())
+    attributes = [(type(layer).__name__, _own_attributes(layer)) for layer in _layers(model)]
+    if not any(own for _kind, own in attributes):
+        return _model, arguments
+    return _model, arguments, attributes, None, None, _set_attributes
+
+
+def _layers(model: Any) -> list[Any]:
+    return list(model._flatten_layers()) if isinstance(model, keras.layers.Layer) else [model]
+
+
+def _own_attributes(layer: object) -> dict[str, object]:
+    """Return the public attributes that have plain data, and that Keras does not use."""
+    used = frozenset().union(
+        *(_names_in(base) for base in type(layer).__mro__ if package_of(base) == "keras")
+    )
+    return {
+        name: _untracked(value)
+        for name, value in vars(layer).items()
+        if not name.startswith("_") and name not in used and _is_data(value)
+    }
+
+
+@functools.cache
+def _names_in(kind: type) -> frozenset[str]:
+    """A callback sets `stop_training`."""
+    members = (inspect.unwrap(getattr(member, "fget", member)) for member in vars(kind).values())
+    codes = (member.__code__ for member in members if type(member) is FunctionType)
+    return frozenset(vars(kind)).union(["stop_training"], *(code.co_names for code in codes))
+
+
+def _is_data(value: object, depth: int = 10) -> bool:
+    if isinstance(value, dict | list | tuple | set):
+        parts = value.items() if isinstance(value, dict) else value
+        return depth > 0 and all(_is_data(part, depth - 1) for part in parts)
+    return type(value) in ATOMS or package_of(type(value)) in _DATA_PACKAGES
+
+
+def _untracked(value: Any) -> object:
+    """Keras replaces containers with its own, which refer to their layer."""
+    if package_of(type(value)) != "keras":
+        return value
+    if isinstance(value, dict):
+        return {key: _untracked(part) for key, part in value.items()}
+    return set(value) if isinstance(value, set) else list(map(_untracked, value))
+
+
+@stable_name("set_keras_attributes")
+def _set_attributes(model: object, attributes: list[tuple[str, dict[str, object]]]) -> None:
+    layers = _layers(model)
+    if [type(layer).__name__ for layer in layers] != [kind for kind, _own in attributes]:
+        layers = layers[:1]  # such a model creates some layers only in its next call
+    for layer, (_kind, own) in zip(layers, attributes, strict=False):
+        for name, value in own.items():
+            setattr(layer, name, value)
 
 
 def _custom_objects(model: object, config: str) -> dict[str, object]:

@@ -6,47 +6,52 @@ import contextlib
 import itertools
 import os
 import re
+import selectors
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Mapping
 
 from rustray._base.errors.task_error import Frame
 
 Stack = tuple[Frame, ...]
 """The outermost frame comes first. A compiled function may have the line 0."""
-STOP_S = 5.0
+START_S = STOP_S = 5.0
 _OPTIONS = "record --format raw --native --idle --threads --full-filenames --rate 50".split()
 _FRAME = re.compile(r"(?!0x)(.+?) \((.*?)(?::(\d+))?\)")
 
 
 class StackRecording:
-    """Starts py-spy, if it is installed. `thread` is a native id. `before` has the samples until now."""
+    """Starts py-spy, if it is installed. `thread` is a native id."""
 
-    def __init__(self, pid: int, thread: int, before: Mapping[Stack, float]) -> None:
+    def __init__(self, pid: int, thread: int) -> None:
         self._thread = thread
-        self._before = dict(before)
         self._process: subprocess.Popen[bytes] | None = None
         if program := shutil.which("py-spy", path=os.path.dirname(sys.executable)) or shutil.which("py-spy"):
             with contextlib.suppress(OSError):  # the other samples stay
                 self._file = tempfile.NamedTemporaryFile("r", prefix="rustray-profile-", errors="replace")  # noqa: SIM115
                 command = [program, *_OPTIONS, "--pid", str(pid), "--output", self._file.name]
-                self._process = subprocess.Popen(
-                    command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-                )
+                self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
 
-    def replace(self, samples: Mapping[Stack, float], top: Frame) -> Mapping[Stack, float]:
-        """Stop py-spy. If it has worked, its samples below the function `top` replace the `samples` since its start."""
+    def wait_for_start(self) -> None:
+        """Return when py-spy has printed its first line, or has failed."""
+        if self._process is not None and self._process.stdout is not None:
+            with selectors.DefaultSelector() as selector:
+                selector.register(self._process.stdout, selectors.EVENT_READ)
+                selector.select(START_S)
+
+    def stop(self, top: Frame) -> Counter[Stack]:
+        """Return the number of samples of each stack below the function `top`. It is empty if py-spy has failed."""
         if self._process is None:
-            return samples
+            return Counter()
         self._process.send_signal(signal.SIGINT)
         try:
-            self._process.wait(STOP_S)
+            self._process.communicate(timeout=STOP_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
+            self._process.communicate()
         counts = Counter[Stack]()
         with self._file:
             for line in self._file:
@@ -59,23 +64,15 @@ class StackRecording:
                     if frame.file == top.file and frame.function in top.function
                 ]
                 if text.startswith(f"thread ({self._thread})") and tops and count.isdigit():
-                    counts[_without_lock(tuple(frames[tops[-1] + 1 :]))] += int(count)
-        if not counts:
-            return samples
-        sample_s = (sum(samples.values()) - sum(self._before.values())) / counts.total()
-        return {
-            stack: self._before.get(stack, 0.0) + sample_s * counts[stack]
-            for stack in {*self._before, *counts}
-        }
+                    stack = tuple(frames[tops[-1] + 1 :])
+                    if not _waits_for_gil(stack):
+                        counts[stack] += int(count)
+        return counts
 
 
-def _without_lock(stack: Stack) -> Stack:
-    """Remove the calls with which Python passes the GIL to the sampling thread and back."""
-    for at, (caller, frame) in enumerate(itertools.pairwise(stack), 1):
-        if (
-            caller.line
-            and caller.file.endswith((".py", "]", ">"))
-            and frame.function.startswith("pthread_cond_")
-        ):
-            return stack[:at]
-    return stack
+def _waits_for_gil(stack: Stack) -> bool:
+    """Return whether Python is passing the GIL to the sampling thread. That would blame the last line of a loop."""
+    return any(
+        caller.line and caller.file.endswith((".py", "]", ">")) and frame.function.startswith("pthread_cond_")
+        for caller, frame in itertools.pairwise(stack)
+    )

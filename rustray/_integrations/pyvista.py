@@ -1,4 +1,7 @@
-"""PyVista: an `ImageData` keeps its place. VTK's pickle has no direction, and only six digits of origin and spacing."""
+"""PyVista: an `ImageData` keeps its place, and a `MultiBlock` shares its blocks with their other holders.
+
+VTK's pickle has no direction, only six digits of origin and spacing, and its own copy of each block.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,26 @@ _GEOMETRY = "extent", "origin", "spacing", "direction_matrix"
 
 
 def find_reducer(kind: type) -> Reducer | None:
-    for base in (pyvista.ImageData, pyvista.MultiBlock):
+    for base, reducer in (pyvista.ImageData, _reduce_with_geometry), (pyvista.MultiBlock, _reduce_blocks):
         if issubclass(kind, base) and pickles_like(kind, base):
-            return _reduce_with_geometry
+            return reducer
     return None
+
+
+def _reduce_blocks(data: Any) -> Reduced:
+    empty = data.copy(deep=False)
+    empty.clear()
+    vars(empty).update(vars(data), _refs={})
+    create, arguments, state, *_items = empty.__reduce_ex__(5)
+    return create, arguments, (state, list(zip(data.keys(), data, strict=True))), None, None, _fill_blocks
+
+
+@stable_name("fill_pyvista_blocks")
+def _fill_blocks(data: Any, state: tuple[object, list[tuple[str | None, object]]]) -> None:
+    own_state, blocks = state
+    data.__setstate__(own_state)
+    for name, block in blocks:
+        data.append(block, name)
 
 
 def _images(data: Any) -> list[Any]:

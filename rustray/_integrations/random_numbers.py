@@ -20,6 +20,7 @@ from typing import Any
 
 from rustray._base.system.modules import imported
 from rustray._integrations.gpu_generators import GPU_GENERATORS, GpuGenerator
+from rustray._integrations.numba_generators import NUMBA_GENERATORS, NumbaTwister
 from rustray._integrations.seed_calls import WATCHING
 
 Seed = int | bytes
@@ -37,6 +38,8 @@ def _kind(generator: object) -> tuple[str, str]:
     kind = type(generator)
     if issubclass(kind, GpuGenerator):
         return "gpu", ""
+    if kind is NumbaTwister:
+        return "numba", ""
     return str(kind.__module__).partition(".")[0], kind.__name__
 
 
@@ -57,7 +60,7 @@ def take_seed(generator: Any) -> Seed:
             return int(generator.getrandbits(128))
         case "numpy":
             return int.from_bytes(generator.bytes(16))
-        case "gpu":
+        case "gpu" | "numba":
             return int(generator.take_seed())
     return int(sys.modules["torch"].randint(2**62, (), generator=generator, device=generator.device))
 
@@ -79,6 +82,8 @@ def copy_generator(generator: Any) -> object:
         return type(generator)(generator.device).set_state(generator.get_state())
     if isinstance(generator, GpuGenerator):
         return GpuGenerator(generator.get_state())
+    if type(generator) is NumbaTwister:
+        return NumbaTwister.from_buffer_copy(generator)
     return copy.deepcopy(generator)
 
 
@@ -120,6 +125,8 @@ def dump_state(generator: Any) -> bytes:
             return bytes(generator.get_state().tolist())
         case "gpu", _:
             return bytes(generator.dump())
+        case "numba", _:
+            return bytes(generator)
         case _, "RandomState":
             return pickle.dumps(generator.get_state(legacy=False))
     return pickle.dumps((generator.bit_generator.state, getattr(_sequence(generator), "state", None)))
@@ -134,6 +141,8 @@ def load_state(generator: Any, state: bytes) -> None:
             generator.set_state(torch.frombuffer(bytearray(state), dtype=torch.uint8))
         case "gpu", _:
             generator.load(state)
+        case "numba", _:
+            generator.set_state(state)
         case _, "RandomState":
             generator.set_state(pickle.loads(state))
         case _:
@@ -188,6 +197,8 @@ def twister_state(generator: Any) -> tuple[int, ...] | None:
             if state["bit_generator"] != "MT19937":
                 return None
             return *state["state"]["key"].tolist(), state["state"]["pos"]
+        case "numba":
+            return *generator.words, generator.position
         case "gpu":
             return None
     data = dump_state(generator)
@@ -212,6 +223,8 @@ def _set_spent_word(generator: Any, word: int) -> None:
             state = generator.get_state(legacy=False)
             state["state"]["key"][0] = word
             generator.set_state(state)
+        case "numba":
+            generator.words[0] = word
         case _:
             data = bytearray(dump_state(generator))
             data[_TORCH_WORD] = word.to_bytes(8, sys.byteorder)
@@ -239,6 +252,10 @@ def global_seeder(seed: int, with_torch: bool) -> Callable[[int], object]:
             torch.manual_seed(_number(seed, index))
         if "cupy.random" in sys.modules and (cupy := imported("cupy.random")):
             GPU_GENERATORS["cupy.random"](cupy).start(_number(seed, index), position=0)
+        if "numba" in sys.modules:
+            for name, find in NUMBA_GENERATORS.items():
+                if module := imported(name):
+                    find(module).start(random.Random(f"{name} {seed}").getrandbits(128), index)
 
     return prepare
 
@@ -252,7 +269,7 @@ def keeping_global_numbers() -> Iterator[None]:
             stack.callback(numpy.set_state, numpy.get_state(legacy=False))
         if torch := imported("torch"):
             stack.callback(torch.set_rng_state, torch.get_rng_state())
-        for name, find in GPU_GENERATORS.items():
+        for name, find in (GPU_GENERATORS | NUMBA_GENERATORS).items():
             if module := imported(name):
                 stack.callback(restorer(find(module)))
         yield

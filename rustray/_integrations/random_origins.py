@@ -1,4 +1,4 @@
-"""random, NumPy, PyTorch and CuPy: finds out from the state of a generator whether the program has seeded it.
+"""random, NumPy and others: finds out from the state of a generator whether the program has seeded it.
 
 The source of the notebook would not show a seed in a module, or in a library's `set_seed`. NumPy and PyTorch remember
 their seed, but `random` does not, and neither does NumPy's `set_state`. So a Mersenne Twister counts as unseeded only
@@ -9,6 +9,7 @@ The algorithm and its constants are from Matsumoto and Nishimura, "Mersenne Twis
 
 from __future__ import annotations
 
+import functools
 import random
 import sys
 from collections.abc import Sequence
@@ -17,6 +18,7 @@ from typing import Any
 
 from rustray._integrations import class_name
 from rustray._integrations.gpu_generators import GPU_GENERATORS, GpuGenerator, cuda_generator
+from rustray._integrations.numba_generators import NUMBA_GENERATORS
 from rustray._integrations.random_numbers import StateMark, twister_state
 
 FOLLOWED_BYTES = 32 << 20
@@ -63,6 +65,8 @@ class SeedOrigins:
         if module == "numpy.random":
             return self._judge_numpy(sys.modules[module].get_bit_generator())
         library = sys.modules[module]
+        if module in NUMBA_GENERATORS:
+            return self._judge_numba(module, twister_state(NUMBA_GENERATORS[module](library)))
         if module in GPU_GENERATORS:
             is_seeded = min(GPU_GENERATORS[module](library).seeds()) <= _LARGEST_TORCH_SEED
         else:
@@ -89,6 +93,15 @@ class SeedOrigins:
             self._unseeded["numpy.random"] = _numpy_state(type(bits)(bits.seed_seq))
         # One large array takes more numbers than we follow.
         return Seeded.NO if self._follow("numpy.random", _numpy_state(bits)) else Seeded.PERHAPS
+
+    def _judge_numba(self, module: str, state: _State | None) -> Seeded:
+        """Only a seed from the operating system begins with this word. The program's seeds are single numbers."""
+        assert state is not None
+        if state[0] == _HIGH_BIT and state[_WORDS] == _WORDS and not _follows_number(state, blocks=1):
+            self._unseeded[module] = state
+        if self._unseeded.get(module) and self._follow(module, state):
+            return Seeded.NO
+        return Seeded.YES if _follows_number(state, REWOUND_BLOCKS) else Seeded.PERHAPS
 
     def _follow(self, module: str, state: _State) -> bool:
         """Return whether the generator is still in its unseeded sequence."""
@@ -169,6 +182,21 @@ def _follows_short_seed(state: _State) -> bool:
     return False
 
 
+@functools.lru_cache(4)
+def _follows_number(state: _State, blocks: int) -> bool:
+    """Return whether a seed of one word has begun this state, at most so many `blocks` ago."""
+    words = list(state[:_WORDS])
+    for _ in range(blocks):
+        if all(words[at] == (_mixed(words[at - 1], 1812433253) + at) % _WORD for at in (2, 3)):
+            return True
+        _rewind(words)
+    return False
+
+
+def _mixed(word: int, factor: int) -> int:
+    return (word ^ word >> 30) * factor % _WORD
+
+
 def _rewind(words: list[int]) -> None:
     """Undo the step that has computed this block of words from the block before."""
 
@@ -185,16 +213,12 @@ def _rewind(words: list[int]) -> None:
 
 def _key_of(words: Sequence[int]) -> list[int]:
     """Undo the two passes of `random.seed`. Return what the first pass has added to some consecutive words."""
-
-    def mixed(word: int, factor: int) -> int:
-        return (word ^ word >> 30) * factor % _WORD
-
     constants = [19650218]
     after_first_pass = [0]
     key = []
     for at in range(1, _LONGEST_KEY):
-        constants.append((mixed(constants[at - 1], 1812433253) + at) % _WORD)
-        after_first_pass.append((words[at] + at) % _WORD ^ mixed(words[at - 1], 1566083941))
-        without_key = constants[at] ^ mixed(after_first_pass[at - 1], 1664525)
+        constants.append((_mixed(constants[at - 1], 1812433253) + at) % _WORD)
+        after_first_pass.append((words[at] + at) % _WORD ^ _mixed(words[at - 1], 1566083941))
+        without_key = constants[at] ^ _mixed(after_first_pass[at - 1], 1664525)
         key.append((after_first_pass[at] - without_key) % _WORD)
     return key[3:]  # the passes wrap around, and overwrite the first words

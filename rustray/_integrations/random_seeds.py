@@ -1,4 +1,4 @@
-"""random, NumPy, PyTorch and CuPy: a seed that one task sets must not repeat the random numbers of later tasks.
+"""random, NumPy and others: a seed that one task sets must not repeat the random numbers of later tasks.
 
 The checks run after each task. This file imports none of the libraries.
 """
@@ -12,6 +12,7 @@ from typing import Any
 
 from rustray._base.system.modules import imported
 from rustray._integrations.gpu_generators import GPU_GENERATORS, State
+from rustray._integrations.numba_generators import NUMBA_GENERATORS
 
 
 class RandomSeeds:
@@ -24,6 +25,7 @@ class RandomSeeds:
         self._numpy_bits: object = None
         self._torch_seed: int | None = None
         self._gpu_states: dict[str, State] = {}
+        self._numba_words: dict[str, int] = {}
         renew_c_seed()
 
     def renew(self) -> None:
@@ -39,6 +41,8 @@ class RandomSeeds:
             self._check_gpus("torch.cuda")
         if "cupy.random" in modules:
             self._check_gpus("cupy.random")
+        if "numba" in modules:
+            self._check_numba()
 
     # A new seed costs much more than a check. So each check uses a part of the state that a seed always replaces. This
     # part may also change when a task only draws numbers. Then the new seed does no harm.
@@ -63,6 +67,14 @@ class RandomSeeds:
         generator = getattr(torch, "default_generator", None)  # a module of the program may have this name
         if generator is not None and generator.initial_seed() != self._torch_seed:
             self._torch_seed = torch.seed()
+
+    def _check_numba(self) -> None:
+        for name, find in NUMBA_GENERATORS.items():
+            if (module := imported(name)) and (twister := find(module)).words[1] != self._numba_words.get(
+                name
+            ):
+                twister.start(int.from_bytes(os.urandom(16)), position=0)
+                self._numba_words[name] = twister.words[1]
 
     def _check_gpus(self, name: str) -> None:
         if module := imported(name):

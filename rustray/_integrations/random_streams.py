@@ -1,4 +1,4 @@
-"""random, NumPy, PyTorch and CuPy: seeds a worker's global generators, and notices draws, within a few microseconds.
+"""random, NumPy and others: seeds a worker's global generators, and notices draws, within a few microseconds.
 
 Each iteration of a loop pays for this. `random.getstate` and `numpy.random.get_state` together take 0.1 ms, so these
 classes compare the memory of a generator. They never write to it. This file imports none of the libraries.
@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from rustray._integrations.gpu_generators import GpuGenerator, cuda_generator, cupy_generator
+from rustray._integrations.numba_generators import NUMBA_GENERATORS, NumbaTwister
 
 _NUMPY_BYTES = 625 * 4
 """The state of MT19937 has 624 words and a position."""
@@ -100,8 +101,10 @@ class _PyTorch:
         return ctypes.string_at(state.data_ptr() + _TORCH_POSITION.start, len(_TORCH_POSITION))
 
 
-class _OnGpus:
-    def __init__(self, generator: GpuGenerator) -> None:
+class _ByState:
+    """For a generator whose whole state is quick to read."""
+
+    def __init__(self, generator: GpuGenerator | NumbaTwister) -> None:
         self.generator = generator
         self._at_start: object = None
 
@@ -116,7 +119,9 @@ GLOBAL_GENERATORS: dict[str, Callable[[Any], GlobalGenerator]] = {
     "random": _Python,
     "numpy.random": _NumPy,
     "torch": _PyTorch,
-    "torch.cuda": lambda cuda: _OnGpus(cuda_generator(cuda)),
-    "cupy.random": lambda cupy_random: _OnGpus(cupy_generator(cupy_random)),
+    "torch.cuda": lambda cuda: _ByState(cuda_generator(cuda)),
+    "cupy.random": lambda cupy_random: _ByState(cupy_generator(cupy_random)),
+    "numba._helperlib": lambda module: _ByState(NUMBA_GENERATORS["numba._helperlib"](module)),
+    "numba.cpython": lambda module: _ByState(NUMBA_GENERATORS["numba.cpython"](module)),
 }
 """Each class takes the module of this name. Saved values depend on this order: see `stream_id`."""

@@ -207,6 +207,7 @@ class CellCard(MapCard):
 
     def _repr_html_(self) -> str:
         notes = (f"<small>{sentence_html(line)}</small>" for line in self._notes())
+        title = self._title() + (self._link() if self.state.report.preview else "")
         if not self._has_curves:
-            return laid_out(self._title(), *notes)
-        return laid_out(self._title() + self._link(), curves_html(self.state.report.preview), *notes)
+            return laid_out(title, *notes)
+        return laid_out(title, curves_html(self.state.report.preview), *notes)

@@ -5,7 +5,10 @@ The lines of magics are completed in every front end that asks the kernel.
 
 from __future__ import annotations
 
+import functools
 import re
+from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING, NoReturn
 
 from IPython.core.error import UsageError
@@ -16,12 +19,16 @@ from rustray._api.connect import is_initialized
 from rustray._base.text.command_line import Parser
 from rustray._cells.kernel.local_cells import BeforeCell, WaitingNameChecker, after_cell
 from rustray._cells.kernel.named_cells import named_cells
+from rustray._cells.kernel.process_state import prepare_settings_of_call
+from rustray._cells.kernel.setting_watch import start_watching
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.options import ACTOR, REMOTE, hide_braces
+from rustray._client import setup_steps
 from rustray._console import tracebacks
 from rustray._integrations.shell_commands import guard_commands, remove_guard
 from rustray._magics.batch_end import wait_after_last_cell
 from rustray._magics.cells.cell_magics import CellMagics, awaiting_loop_cell
+from rustray._magics.commands import commands
 from rustray._magics.commands.commands import Text
 from rustray._magics.commands.connect import already_connected
 from rustray._magics.commands.line_magic import RUSTRAY, ConsoleMagics
@@ -79,6 +86,8 @@ def load(ipython: InteractiveShell) -> None:
     ipython.user_ns.setdefault("rustray", rustray)
     named_cells(ipython.user_ns)
     follow_cupy()
+    start_watching(ipython)
+    setup_steps.choose_settings = functools.partial(prepare_settings_of_call, ipython.user_ns)
 
 
 def unload(ipython: InteractiveShell) -> None:
@@ -112,10 +121,6 @@ def _unregister(ipython: InteractiveShell) -> None:
         ipython.input_transformers_post.remove(awaiting_loop_cell)
 
 
-_PEEK = re.compile(r"([\w, ]+=)? *%rustray +peek ")
-"""The f-strings in the expression of a peek belong to the running work."""
-
-
 def _prepare_cell_magic(lines: list[str]) -> list[str]:
     """Let IPython accept our cell magics below comments, and without a body, as in `%%remote --help`."""
     for position, line in enumerate(lines):
@@ -125,7 +130,7 @@ def _prepare_cell_magic(lines: list[str]) -> list[str]:
             return [hide_braces(line), *(body or ["\n"])]
         if line.strip() and not line.lstrip().startswith("#"):
             break
-    return [hide_braces(line) if _PEEK.match(line) else line for line in lines]
+    return lines
 
 
 def prepare_connection(shell: InteractiveShell, cluster: str) -> Text:
@@ -143,19 +148,21 @@ def prepare_connection(shell: InteractiveShell, cluster: str) -> Text:
 
 # -- completion ----------------------------------------------------------------------------------------------
 
+Names = Callable[[str], Iterable[str]]
+"""Returns the existing names of a kind, for example of clusters (see `Parser.live_names`)."""
 
-def complete(parser: Parser, typed: str) -> list[str]:
-    """Return the commands or options that complete the last word. `typed` does not contain the magic itself."""
+
+def complete(parser: Parser, typed: str, names: Names) -> list[str]:
+    """Return the possible completions of the last word. The line `typed` does not contain the magic itself."""
     words, last = split(typed)
-    if parser.commands and not words:
-        return [name for name in parser.commands if name.startswith(last)]
-    if parser.commands and words[0] not in parser.commands:
+    if not parser.commands:
+        return _arguments(parser, words, last, names)
+    if not words:
+        return _starting_with(last, parser.commands)
+    command = parser.commands.get(words[0])
+    if command is None:
         return []
-    options = parser.commands[words[0]].options if parser.commands else parser.options
-    if words and words[-1] in options and options[words[-1]].nargs != 0:  # the cursor is at its value
-        return []
-    used = {options[flag].dest for word in words if (flag := word.partition("=")[0]) in options}
-    return [flag for flag, action in options.items() if flag.startswith(last) and action.dest not in used]
+    return _arguments(command, words[1:], last, names)
 
 
 def split(typed: str) -> tuple[list[str], str]:
@@ -163,6 +170,34 @@ def split(typed: str) -> tuple[list[str], str]:
     words = typed.split()
     last = words.pop() if words and not typed[-1].isspace() else ""
     return words, last
+
+
+def _arguments(parser: Parser, words: Sequence[str], last: str, names: Names) -> list[str]:
+    options = parser.options
+    previous = options.get(words[-1]) if words else None
+    if previous is not None and previous.nargs != 0:  # the word at the cursor is the value of this option
+        kind = parser.live_names.get(previous.dest)
+        if kind:
+            return _starting_with(last, names(kind))
+        return []
+    used = {options[flag].dest for word in words if (flag := word.partition("=")[0]) in options}
+    completions = _starting_with(last, (flag for flag, action in options.items() if action.dest not in used))
+    if last.startswith("-"):
+        return completions
+    values = [
+        word
+        for before, word in pairwise(("", *words))
+        if not word.startswith("-") and not (before in options and options[before].nargs != 0)
+    ]
+    for argument in parser.positionals:
+        kind = parser.live_names.get(argument.dest)
+        if kind and (argument.nargs in ("*", "+") or not values):
+            completions += [name for name in _starting_with(last, names(kind)) if name not in values]
+    return completions
+
+
+def _starting_with(typed: str, names: Iterable[str]) -> list[str]:
+    return [name for name in dict.fromkeys(names) if name.startswith(typed)]
 
 
 # -- in a shell --------------------------------------------------------------------------------------------
@@ -186,12 +221,11 @@ def attach_completer(shell: InteractiveShell) -> None:
         magic = magic_at(text)
         if magic is None:
             return {"completions": [], "suppress": False}
+        candidates = complete(*magic, lambda kind: commands.names(kind, shell.user_ns))
         last = split(text)[1]
-        variables = [name for name in shell.user_ns.copy() if last and name.startswith(last)]
+        candidates = candidates or [name for name in shell.user_ns.copy() if last and name.startswith(last)]
         return {
-            "completions": [
-                SimpleCompletion(text=name, type="keyword") for name in complete(*magic) or variables
-            ],
+            "completions": [SimpleCompletion(text=name, type="keyword") for name in candidates],
             "matched_fragment": last,
             "ordered": True,
             "suppress": True,

@@ -6,7 +6,8 @@ import datetime
 import os
 import re
 import reprlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from numbers import Number
 from types import FunctionType
 from typing import NamedTuple
 
@@ -21,6 +22,8 @@ MAX_GROUPS = 5
 """The card shows this many kinds of errors, and only counts the other failures."""
 MAX_NAMED = 3
 """The card names this many inputs for each kind of error."""
+MIN_PATTERN = 3
+"""A pattern needs this many failures, because fewer may share a value by chance."""
 MAX_LABEL = 60
 MAX_MESSAGE = 200
 
@@ -83,12 +86,41 @@ def traceback_text(error: bytes) -> str:
 class CardLine(NamedTuple):
     """A line of a card: some `inputs`, and a `text` about what has happened to them.
 
-    `failed` contains the indices of the first failed elements of the row, whose tracebacks the user can open.
+    `failed` contains the indices of the first failed elements of the row, whose tracebacks the user can open. With
+    `is_pattern`, `inputs` is a description such as "all 12 with dim=80" instead of a list of names.
     """
 
     inputs: str
     text: str
     failed: Sequence[int] = ()
+    is_pattern: bool = False
+
+
+def find_pattern(failed: Collection[int], count: int, parts_of: Callable[[int], Mapping[str, object]]) -> str:
+    """Return "all 12 with dim=80" if the failed inputs are exactly those with one value. Otherwise return "".
+
+    `count` is the number of all inputs. `parts_of` returns the named parts of an input.
+    """
+    if not MIN_PATTERN <= len(failed) < count:
+        return ""
+
+    def has(index: int, name: str, value: object) -> bool:
+        parts = parts_of(index)
+        return name in parts and _is_same(parts[name], value)
+
+    for name, value in parts_of(min(failed)).items():
+        is_shared = all(has(index, name, value) for index in failed)
+        if is_shared and not any(has(index, name, value) for index in range(count) if index not in failed):
+            return f"all {len(failed):,} with {name}={label(value)}"
+    return ""
+
+
+def _is_same(first: object, second: object) -> bool:
+    """Compare two parts of inputs. Only simple types use `==`, which may otherwise be slow, raise or give an array."""
+    if type(first) is tuple and type(second) is tuple:
+        return len(first) == len(second) and all(map(_is_same, first, second))
+    simple = (Number, str, os.PathLike)
+    return first is second or (isinstance(first, simple) and isinstance(second, simple) and first == second)
 
 
 class FailureGroups:
@@ -104,14 +136,20 @@ class FailureGroups:
     def __len__(self) -> int:
         return len(self._groups)
 
-    def rows(self, name_of: Callable[[int], str]) -> list[CardLine]:
-        """Return the inputs with their errors. Inputs with the same message share a row."""
+    def rows(
+        self, name_of: Callable[[int], str], pattern_of: Callable[[Collection[int]], str]
+    ) -> list[CardLine]:
+        """Return the inputs with their errors. Inputs with the same message, or with a pattern, share a row."""
         rows = []
         groups = sorted(self._groups.items(), key=lambda group: min(group[1]))
         for kind, lines in groups[:MAX_GROUPS]:
             named = sorted(lines)[:MAX_NAMED]
+            has_one_message = len(set(lines.values())) == 1
             more = f"and {len(lines) - len(named):,} more" if len(lines) > len(named) else ""
-            if len(set(lines.values())) == 1:
+            if pattern := pattern_of(lines):
+                text = lines[named[0]] if has_one_message else f"for example {lines[named[0]]}"
+                rows.append(CardLine(pattern, text, named, is_pattern=True))
+            elif has_one_message:
                 rows.append(
                     CardLine(f"{', '.join(map(name_of, named))} {more}".rstrip(), lines[named[0]], named)
                 )

@@ -35,6 +35,8 @@ FAILURES_IN_A_ROW = 50
 """After this many failed calls without a success, the halving of groups pauses."""
 PROBES = 10
 """At most this many single inputs are tried before the paused groups fail."""
+SHORTAGE_S = 1.0
+"""If batches wait this long and no further worker arrives, the size of the cluster limits the map."""
 LARGE_PER_WORKER = 4
 """One element at a time asks for a larger node, and one more for each this many elements that are held back."""
 
@@ -190,6 +192,33 @@ class LargeElements[C]:
                 return
             self._plan.release(self.held.popleft())
             moving += 1
+
+
+class WorkerShortage[C]:
+    """Notices that a map gets fewer workers than its `max_concurrency`."""
+
+    def __init__(self, plan: Plan[C]) -> None:
+        self._plan = plan
+        self._most = 0
+        self._since = math.inf
+        self._is_reported = False
+
+    def advice(self, workers: int, now: float) -> str:
+        """Return the note about the shortage once, and otherwise "". The core calls this in each tick."""
+        plan = self._plan
+        if plan.concurrency is None or plan.overlap or self._is_reported:
+            return ""
+        if workers > self._most or workers == 0 or len(plan.batches) <= self._most:
+            self._most = max(self._most, workers)
+            self._since = now
+        if now - self._since < SHORTAGE_S:
+            return ""
+        self._is_reported = True
+        return (
+            f"max_concurrency is {plan.concurrency:,}, but the cluster's CPUs and other resources allow only "
+            f"{self._most:,} at a time. If the code waits for a service, use an `async def` function. It can "
+            "call blocking code with `await asyncio.to_thread(function, x)`."
+        )
 
 
 def line_pause_s(running_s: float) -> float:

@@ -24,7 +24,9 @@ NAMED_FACTOR = 2.0
 
 def summary(state: MapState) -> str:
     """Return the counts and the time left, such as "40 of 100 done, 2 failed, about 10 s left"."""
-    parts = task_counts(state.total, state.done, len(state.errors))
+    parts = task_counts(
+        state.total, state.done, state.failed, 0 if _counts_all_stops(state) else len(state.stops)
+    )
     if state.total is None:
         parts[0] += " done"
     else:
@@ -40,6 +42,10 @@ def summary(state: MapState) -> str:
     return ", ".join(filter(None, [parts[0], *reused, *parts[1:], last]))
 
 
+def _counts_all_stops(state: MapState) -> bool:
+    return bool(state.stopped) and state.report.status is Status.STOPPED
+
+
 def _ending(state: MapState) -> str:
     """Return the last part of the summary, such as "12 stopped". It is "" if all elements have ended."""
     status = state.report.status
@@ -47,6 +53,10 @@ def _ending(state: MapState) -> str:
         return ""
     if status is Status.LEFT:
         return f"{status.value}. To get its results: %rustray attach"
+    if state.is_resume_refused:
+        return "not resumed"
+    if _counts_all_stops(state):
+        return f"{state.stopped + len(state.stops):,} {status.value}"
     if not state.stopped:
         return str(status.value)
     return f"{state.stopped:,} {'missing' if status is Status.LOST else status.value}"
@@ -89,9 +99,14 @@ def _slow_s(state: MapState) -> float:
     return SLOW_FACTOR * statistics.median(state.recent_s) if state.recent_s else float("inf")
 
 
+def failure_rows(state: MapState) -> list[CardLine]:
+    return state.failures.rows(state.name_of, state.pattern_of)
+
+
 def rows(state: MapState) -> list[CardLine]:
     """Return the failed inputs and the slow inputs, each with a description."""
-    lines = state.failures.rows(state.name_of)
+    lines = failure_rows(state)
+    lines += [CardLine(state.name_of(index), text) for index, text in list(state.stops.items())[-MAX_NAMED:]]
     status = state.report.status
     running = sorted(state.report.running, key=lambda element: -element.seconds)
     if status is Status.RUNNING:
@@ -124,18 +139,23 @@ def sentences(state: MapState) -> list[str]:
     for note in notes:
         if isinstance(note, Refusal):  # the other notes are about results, which nobody gets
             return [note]
+    # One bad parameter may cause several kinds of errors, so look for a pattern in all failures together.
+    if len(state.failures) > 1 and (pattern := state.pattern_of(state.errors)):
+        notes = {f"Failed: {pattern}.": None} | notes
     notes |= dict.fromkeys(state.layout.kind.advice(state))
     if repeated := state.warnings.sentence():
         notes[repeated] = None
     return [note for note in notes if not (isinstance(note, Advice) and is_hidden(note))][:MAX_NOTES]
 
 
-def details(state: MapState) -> list[str]:
-    """Return `rows` and `sentences` as indented lines."""
+def details(state: MapState, notes: list[str] | None = None) -> list[str]:
+    """Return the `rows` and the notes as indented lines. By default, the notes are all `sentences`."""
+    if notes is None:
+        notes = sentences(state)
     lines = rows(state)
     width = min(40, max((len(row.inputs) for row in lines), default=0))
     aligned = [f"{row.inputs:{width}}   {row.text}" for row in lines]
-    return [f"  {line}" for line in (*aligned, *sentences(state))]
+    return [f"  {line}" for line in (*aligned, *notes)]
 
 
 def error_details(state: MapState) -> list[str]:

@@ -285,6 +285,13 @@ def received_classes() -> list[type]:
     return [cls for cls in by_identity.values() if cls.__module__ == "__main__"]
 
 
+def sent_classes_in(pickled: bytes) -> list[type]:
+    """Return the classes that this process has defined, and whose copies are in the pickle of another process."""
+    with _lock:
+        identities = {cls: known_identity(cls) for cls in _defined}
+    return [cls for cls, identity in identities.items() if identity and identity.encode() in pickled]
+
+
 def is_pickled_by_value(cls: type) -> bool:
     if (origin := origins.origin_of(cls)) is not None:
         return origin.is_copied

@@ -47,6 +47,7 @@ from rustray._pickling.local_modules.scopes import Path, Scope, ScopeChanges
 from rustray._pickling.local_modules.selection import select
 from rustray._pickling.local_modules.writers import written_names
 from rustray._pickling.namespaces import PoolCode, SentNamespaces
+from rustray._pickling.ordered_sets import SET_ORDERS, InOrder
 from rustray._pickling.pickler import PER_WORKER, remember_reducer
 from rustray._pickling.pieces import NotBuiltin, PiecePickler, pieces_of
 from rustray._pickling.random_generators import GeneratorSearch
@@ -109,13 +110,17 @@ class Overlay(dict[str, object]):
 
 @dataclass(eq=False)
 class EditedClass:
-    """Arrives as `cls`. The functions of the `notebook` get the global variables of a `shared_globals.Receiver`."""
+    """Arrives as `cls`. The functions of the `notebook` get the global variables of a `shared_globals.Receiver`.
+
+    The `others` are further classes whose objects the actor may have.
+    """
 
     cls: type
     notebook: dict[str, object]
+    others: Sequence[type] = ()
 
     def __reduce__(self) -> tuple[object, ...]:
-        return operator.getitem, ([self.cls], 0)
+        return operator.getitem, ([self.cls, *self.others], 0)
 
 
 def take(
@@ -170,6 +175,12 @@ class _Attempt:
         self._cell = cell
         self.overlay = value if type(value) is Overlay else Overlay({}, {}, set())
         self.views: Mapping[int, object] = {} if cell is None else value.get(KEPT_VIEWS, {})
+        orders = () if cell is None else value.get(SET_ORDERS, {}).values()
+        self.sets = {
+            id(order.members): InOrder(order.members)
+            for order in orders
+            if order.is_in_function or CHANGING_NAMES in value
+        }
         # An actor and a plain cell have the only copy, and a pool behaves like the standard one.
         self.is_shared = (
             not issubclass(type(value), type | PoolCode) if cell is None else CHANGING_NAMES in value
@@ -224,10 +235,11 @@ class _Attempt:
         sources = self._imports.pack_sources(with_unimported=is_for_engine)
         if not sources:
             pickler = _Pickler(self)
-            self._dump_value(pickler)
-            if pickler.may_have_nan():
+            if not self.sets:
+                self._dump_value(pickler)
+            if self.sets or pickler.may_have_nan():  # a persistent id slows down each object
                 pickler = _Pickler(self)
-                pickler.persistent_id = nans.module_of
+                pickler.persistent_id = self.id_of_builtin
                 self._dump_value(pickler)
             self.generators = pickler.search.found
             pickler.dump(self.generators)
@@ -294,6 +306,10 @@ class _Attempt:
         return CodeSnapshot(
             values.pieces(), values.buffers, list(self.bindings.submodules), local, values.containers
         )
+
+    def id_of_builtin(self, value: object) -> object:
+        """Return the persistent id of a NaN or of an ordered set, or None. No reducer sees these types."""
+        return self.sets.get(id(value)) or nans.module_of(value)
 
     def _can_pickle(self, edits: Sequence[Edit], scope: Scope, changes: ScopeChanges) -> bool:
         self._trial = None  # free its memory
@@ -545,7 +561,8 @@ class _ValuePickler(_ReferencePickler):
         if id(value) in self.shared and type(value) is not tuple:
             self.code.append(value)
             return self.shared[id(value)][0]
-        return super().persistent_id(value)
+        reference = super().persistent_id(value)
+        return self._attempt.sets.get(id(value)) if reference is None else reference
 
     def _refer_to(self, node: ObjectNode) -> object:
         if node.kind is Kind.MODULE:

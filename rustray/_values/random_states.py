@@ -17,6 +17,7 @@ from typing import Any
 from rustray._base import patches
 from rustray._base.system.modules import imported
 from rustray._integrations.gpu_generators import GPU_GENERATORS
+from rustray._integrations.numba_generators import NUMBA_GENERATORS
 from rustray._integrations.random_numbers import StateMark, dump_state, load_state
 from rustray._integrations.worker_setup import AfterImport
 from rustray._pickling.random_generators import GENERATORS
@@ -24,9 +25,15 @@ from rustray._pickling.random_generators import GENERATORS
 _FINDERS: dict[str, Callable[[Any], object]] = {
     **dict(GENERATORS[name] for name in ("Random", "RandomState", "Generator")),
     **GPU_GENERATORS,
+    **NUMBA_GENERATORS,
 }
-_IGNORE_NAMES = {"torch": "torch.random", "torch.cuda": "torch.random.cuda"}
-"""The name "torch" would also ignore the settings of PyTorch. "torch.random" covers both generators."""
+_IGNORE_NAMES = {
+    "torch": "torch.random",
+    "torch.cuda": "torch.random.cuda",
+    "numba._helperlib": "numba.random.numpy",
+    "numba.cpython": "numba.random.python",
+}
+"""The name "torch" would also ignore its settings. "torch.random" and "numba.random" each cover two generators."""
 
 States = dict[str, bytes]
 """Pickled states, by the name of the module."""

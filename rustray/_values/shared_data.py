@@ -13,15 +13,13 @@ from collections.abc import Collection, Iterable, Iterator
 from types import CodeType
 from typing import Any, NamedTuple
 
+from rustray._changes.judge import is_only_filled
+from rustray._changes.program import Program
 from rustray._integrations.array_copies import is_closed_array
 from rustray._integrations.cloudpickle import by_identity, identity_of
 from rustray._pickling import copies, modules
 from rustray._pickling.local_modules.nodes import is_internal
-from rustray._pickling.local_modules.own_changes import CACHE_NAME, writes_inside, writes_of
-from rustray._pickling.local_modules.purposes import Purpose
-from rustray._pickling.local_modules.writers import (
-    methods_of,
-)
+from rustray._pickling.local_modules.writers import may_change_in_place, methods_of
 from rustray._values.inventory import Role, role_of
 
 
@@ -48,10 +46,8 @@ class SharedData(NamedTuple):
         return f"{self.label} {identity_of(self.owner)}" if is_sent else self.label
 
     @property
-    def is_cache(self) -> bool:
-        writes = writes_of(self.sources, self.name)
-        is_filled = bool(writes) and all(write.guards or write.purpose is Purpose.MEMO for write in writes)
-        return is_filled or bool(CACHE_NAME.search(self.name))
+    def is_only_filled(self) -> bool:
+        return is_only_filled(self.name, Program(tuple(self.sources)))
 
 
 def find_shared(key: str) -> object:
@@ -69,7 +65,7 @@ def received_classes() -> list[type]:
 def cells_of(functions: Iterable[CodeType]) -> list[bytes]:
     """Return the sources of the cells that have defined these functions."""
     files = {code.co_filename for code in functions}
-    return ["".join(linecache.getlines(file)).encode() for file in files]
+    return ["".join(linecache.getlines(file)).encode() for file in sorted(files)]
 
 
 def data_in_class(cls: type) -> Iterator[SharedData]:
@@ -94,11 +90,16 @@ def data_in_modules(names: Collection[str] = (), cells: Collection[bytes] = ()) 
                 # Code often writes to an array under another name: through a view, or in a library.
                 if (
                     is_closed_array(kind)
-                    or writes_inside(sources, name)
+                    or _is_written_inside(name, sources)
                     or name in names
                     or kind is itertools.count
                 ):
                     yield SharedData(owner, name, value, sources)
+
+
+def _is_written_inside(name: str, sources: Iterable[bytes]) -> bool:
+    candidates = tuple(text for text in sources if may_change_in_place(text, name))
+    return bool(candidates and Program(candidates).usage(name).writes)
 
 
 def _data_in(owner: object) -> Iterator[tuple[str, object]]:

@@ -178,4 +178,5 @@ class WorkerGpus:
         self._report()
         if self._cards and task.reports_gpu:
             task.reports_gpu = False
-            task.notify(OnGpu(self._cards))
+            # Work that spreads names no number. So a further context is left from earlier work.
+            task.notify(OnGpu(self._cards[:1] if self.is_spreading else self._cards))

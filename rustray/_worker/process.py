@@ -35,7 +35,7 @@ from rustray._base.wire.clock_file import STACK_SIGNAL, ClockFile, clock_path, w
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid, client_node
 from rustray._base.wire.messages.node_zygote import NO_THREAD
-from rustray._base.wire.messages.queries import Debug, EditActor, StillThere
+from rustray._base.wire.messages.queries import Debug, EditActor, ListReceivedClasses, StillThere
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._base.wire.messages.tasks import (
     Call,
@@ -70,6 +70,7 @@ from rustray._integrations.settings.cell_settings import release_settings
 from rustray._integrations.settings.task_settings import task_settings
 from rustray._integrations.subprocess import mark_timed_waits
 from rustray._pickling import copies
+from rustray._pickling.classes import received_classes
 from rustray._pickling.compiled_libraries import LoadedLibraries
 from rustray._worker import main_module
 from rustray._worker.actor import ActorHost, retried_error
@@ -182,6 +183,10 @@ class Worker:
         session.questions.on(Debug, lambda query, answer: answer(kept_failures.debug(query, self._output)))
         Peeks(session, self._running_tasks, self._users_actor)
         session.questions.on(EditActor, self._on_edit)
+        session.questions.on(
+            ListReceivedClasses,
+            lambda _query, answer: answer([cls.__qualname__ for cls in received_classes()]),
+        )
         session.questions.on(StillThere, lambda _query, _answer: None)
         # Separate functions, so that an exception in one of them does not stop the others.
         session.on_tick += [

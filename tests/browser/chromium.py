@@ -13,6 +13,8 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 WAIT_MS = 60_000
 """Maximum wait for the content of a page. Meanwhile processes start, possibly on a machine with few cores."""
+SLOW_SCRIPT = "[anywidget] Failed to initialize model."
+"""anywidget reports this if a script takes over 2 s to load. The dashboard works without that model's messages."""
 
 needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 
@@ -39,4 +41,4 @@ def open_page(browser: Browser) -> Iterator[Page]:
     # A request of the page may still be in a test's route handler. Wait for it, or it fails in the next test.
     page.unroute_all(behavior="wait")
     context.close()
-    assert not errors, errors
+    assert set(errors) <= {SLOW_SCRIPT}, errors

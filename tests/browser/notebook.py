@@ -37,6 +37,10 @@ def run_cell(cell: Locator) -> None:
     cell.page.keyboard.press("Control+Enter")
 
 
+def run_command(page: Page, name: str) -> None:
+    page.evaluate("name => { jupyterapp.commands.execute(name) }", name)
+
+
 def output_of(cell: Locator) -> Locator:
     """Return the outputs of a cell."""
     return cell.locator(".jp-OutputArea-output")

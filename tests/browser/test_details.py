@@ -24,7 +24,11 @@ def nap(path):
     time.sleep(3600)
 ref = nap.remote("run_077.csv")
 rustray.dashboard("workers")"""
-RANGE = "() => Bokeh.documents[0].get_model_by_name('gantt').x_range.start"
+RANGE = """() => {
+  const { x_range, tags } = Bokeh.documents[0].get_model_by_name("gantt");
+  return x_range.start / tags[0].span;
+}"""
+"""The start of the axis as a share of its whole length, which grows while the task runs."""
 HEIGHT = "() => Bokeh.documents[0].get_model_by_name('gantt').inner_height"
 NO_LONG_PRESS = "() => { Bokeh.require('core/ui_gestures').UIGestures.press_threshold = 3_600_000 }"
 """Bokeh 3.9 ignores a drag if the mouse first rests for 300 ms with its button down. A busy machine has such pauses."""
@@ -83,9 +87,9 @@ def test_details_zoom_and_the_state_of_the_connection(lab: Lab, page: Page) -> N
     stream.wait_for_timeout(400)
     stream.mouse.move(1100, middle, steps=4)
     stream.mouse.up()
-    seen(stream, lambda: stream.evaluate(RANGE) > -30)
+    seen(stream, lambda: stream.evaluate(RANGE) > -0.5)
     panel.get_by_role("button", name="Resume").click()
-    assert stream.evaluate(RANGE) == -60
+    assert stream.evaluate(RANGE) == -1
     expect(panel.get_by_role("button", name="Pause")).to_be_visible()
     stream.close()
 

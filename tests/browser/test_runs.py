@@ -172,6 +172,7 @@ def test_a_failed_run_is_there_after_a_restart_of_everything(
         expect(sidebar.get_by_role("listitem").filter(has_text="repaired")).to_have_text(
             [re.compile("1 of 1 done")]
         )
+        expect(sidebar.locator(".rr-Card")).to_have_count(2)  # the saved runs may arrive first
         idle, connected = sidebar.locator(".rr-Card").all()
         eventually(lambda: connected.bounding_box()["y"] < idle.bounding_box()["y"])
         evening.close()

@@ -11,7 +11,7 @@ from rustray import clusters
 from rustray.clusters import Cluster
 
 from .lab import Lab
-from .notebook import cell_with, kernel_is_ready, press, run_cell, write_notebook
+from .notebook import cell_with, kernel_is_ready, press, run_cell, run_command, write_notebook
 from .sidebar import columns, seen
 
 pytestmark = pytest.mark.slow
@@ -111,10 +111,6 @@ def test_dashboards_survive_a_reload_and_leave_a_picture(lab: Lab, page: Page, c
     scroll_to_end(page)
     expect(last.locator("[data-rustray-state=live]")).to_be_visible()
     expect(picture).to_be_hidden()
-
-
-def run_command(page: Page, name: str) -> None:
-    page.evaluate("name => { jupyterapp.commands.execute(name) }", name)
 
 
 def scroll_to_end(page: Page) -> None:

@@ -169,6 +169,7 @@ def test_the_next_call_connects_again_and_never_starts_a_cluster() -> None:
         wait_for_loss(notebook)
         error = notebook.run("%%remote\n1").error
         assert "The cluster has ended" in error and "%rustray init" in error
+        assert "was stopped" in error and "was lost" not in error
         notebook.run("%rustray shutdown")
         assert "not connected" in notebook.run("%rustray nodes").text["stderr"]
 

@@ -40,6 +40,12 @@ def test_values_failures_and_random_numbers() -> None:
     assert [x[0] for x in rustray.map(np.negative, [table + 1, table + 2])] == [-1, -2]
 
 
+def test_a_chain_has_the_labels_and_the_failures_of_its_first_stage() -> None:
+    arrays = rustray.map(lambda text: np.full(50_000, int(text)), ["1", "x", "3"], errors="keep", block=False)
+    tops = rustray.map(np.max, rustray.map(np.negative, arrays, errors="keep", block=False), errors="keep")
+    assert tops.items()[::2] == [("1", -1), ("3", -3)] and [text for text, _error in tops.failed] == ["x"]
+
+
 def test_a_stop_keeps_the_neighbours_of_a_long_element(tmp_path: Path) -> None:
     gate = Gate(tmp_path / "gate")
     results = rustray.map(lambda n: gate.wait() if n == 299 else n, range(300), block=False)

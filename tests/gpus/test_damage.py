@@ -34,7 +34,9 @@ def test_the_next_task_and_the_repaired_cell_run(notebook):
     shown = notebook.run("f = rustray.remote(look); bad, good = f.remote(99), f.remote(3); rustray.get(bad)")
     assert "assert" in shown.error
     assert notebook.value("rustray.get(good)") == 3
-    assert "assert" in notebook.run("%%remote\nnumber = look(99)").error
+    shown = notebook.run("%%remote\nnumber = look(99)")
+    assert "assert" in shown.error
+    assert "cannot be pickled" not in shown.text["stderr"]
     notebook.ok("%%remote\nnumber = look(4)")
     assert notebook.value("number, table.sum().item()") == (4, 435)
 

@@ -85,6 +85,14 @@ def test_as_many_iterations_run_as_fit(notebook):
     assert ("on 1 GPU, 1 at a time" if IS_REAL else "on 2 GPUs, 1 at a time on each") in shown.card
 
 
+@only_stand_in
+def test_a_context_of_earlier_work_does_not_count_for_the_card(notebook):
+    notebook.ok(
+        loop(slowly("[card(torch.device(torch.accelerator.current_accelerator().type, n)) for n in (0, 1)]"))
+    )
+    assert "on 2 GPUs, 1 at a time on each" in notebook.ok(loop("need(0.55, 2)", "range(10)")).card
+
+
 def test_explain_names_the_gpu_memory_and_a_stop_returns_it(notebook):
     notebook.ok("run = rustray.map(lambda i: need(0.55, 2), range(40), block=False)")
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.gpus.notebooks import MARKS, gpu_notebook, only_stand_in
+from tests.gpus.notebooks import IS_REAL, MARKS, gpu_notebook, only_stand_in
 
 pytestmark = MARKS
 
@@ -91,6 +91,17 @@ def test_a_cell_trains_the_notebooks_own_model(notebook, start):
     assert notebook.value("same(model.parameters(), twin.parameters())")
     notebook.ok("%%remote\nmodel.cpu();")
     assert notebook.value("bias.device.type, bias.grad.device.type") == ("cpu", "cpu")
+
+
+@pytest.mark.parametrize("device", ["cuda", "cpu"])
+def test_a_cell_changes_the_type_of_the_notebooks_own_model(notebook, device):
+    notebook.ok(
+        f"model = nn.Linear(4, 2).to('{device}'); optimizer = torch.optim.SGD(model.parameters(), 0.1)\n"
+        f"model(torch.ones(4, device='{device}')).sum().backward(); twin = copy.deepcopy(model).bfloat16()"
+    )
+    notebook.ok("%%remote\nmodel.bfloat16();")
+    assert notebook.value("same(optimizer.param_groups[0]['params'], twin.parameters())")
+    assert notebook.value("str(model.bias.dtype), str(model.bias.grad.dtype)") == ("torch.bfloat16",) * 2
 
 
 def test_a_write_to_a_view_reaches_its_base(notebook):
@@ -191,3 +202,26 @@ def test_a_model_that_is_only_read_is_copied_once(notebook):
     notebook.ok("large[3].weight.data[5, 5] += 100")
     notebook.ok(f"%%remote\nlast = {reading}")
     assert notebook.value("last[0]") == notebook.value(reading)[0] != total
+
+
+def test_a_curve_has_the_scalars_of_a_gpu_also_beside_the_capture_of_a_graph(notebook):
+    capture = "torch.cuda.graph(torch.cuda.CUDAGraph())" if IS_REAL else "torch.no_grad()"
+    notebook.ok(
+        f"""%%remote --name curve
+def train():
+    weight, losses = torch.ones(2, device="cuda", requires_grad=True), []
+    waiting = [(weight * step).sum() for step in range(60)]
+    with {capture}:
+        double = 2 * weight.detach()
+        for loss in waiting:
+            losses.append(loss); time.sleep(0.15)
+train()"""
+    )
+    notebook.ok(
+        """
+from rustray._base.model.previews import Preview
+from rustray._storage.durable.runs import RunStore
+saved = RunStore.here().find(rustray.runs("curve")[0].id)"""
+    )
+    curve = notebook.value("list(map(tuple, Preview.unpack(saved.state.details.preview).curves['losses']))")
+    assert curve == [(step, 2 * step) for step in range(60)]

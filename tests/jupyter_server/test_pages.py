@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 from tornado.httpclient import HTTPClientError
 
+from rustray._base.model.runs import Run, RunDetails
+from rustray._dashboard.run_views import RunView
 from rustray.dashboard import PANELS
 from rustray_jupyter.handlers import policy
 
@@ -133,3 +135,13 @@ async def test_only_scripts_with_a_version_are_cached(jp_fetch: Fetch) -> None:
     of_version = await jp_fetch("rustray", "static", "bokeh.min.js", params={"v": "1"})
     assert plain.headers["Cache-Control"] == "no-cache"
     assert of_version.headers["Cache-Control"].startswith("private, max-age=")
+
+
+@pytest.mark.parametrize(("seconds", "has_link"), [(3.0, False), (30.0, True)])
+async def test_a_card_that_has_ended_unseen_keeps_its_link(
+    jp_fetch: Fetch, monkeypatch: pytest.MonkeyPatch, seconds: float, has_link: bool
+) -> None:
+    run = Run("ab" * 16, "map", "sweep", "a.ipynb", "done", started=1.0, seconds=seconds, total=1, done=1)
+    monkeypatch.setattr("rustray_jupyter.runs._saved_view", lambda _id: RunView(run, RunDetails()))
+    card = json.loads((await jp_fetch("rustray", "api", "cards", run.id)).body)
+    assert (f'#rustray-run-{run.id}">Open its page' in card["data"]["text/html"]) == has_link

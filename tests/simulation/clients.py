@@ -104,11 +104,13 @@ class _Tasks:
         self._session = session
         self.waiting: dict[int, tuple[Task, Done]] = {}
         self.project = ProjectLink()
+        self.finished = 0
 
     def take_answer(self, task: Task, answer: TaskAnswer, _worker: int) -> None:
         if isinstance(answer.outcome, TaskFailure):
             self.fail(task, answer.outcome.error)
         else:
+            self.finished += 1
             self._publish(task, ok=True, payload=answer.outcome)
 
     def fail(self, task: Task, error: bytes) -> None:

@@ -482,8 +482,7 @@ def test_the_page_of_a_run_has_its_results_and_skips_on_the_server(notebook: Lap
     eventually(lambda: notebook.ok("[one.name for one in view().details.running]") == "['x=2']")
     eventually(lambda: notebook.ok("bool(view().details.preview)") == "True")
     notebook.ok("current().requests.query(SkipElement(view().run.id, 2))")
-    eventually(lambda: notebook.ok("view().run.state") == "'failed'")
-    assert "skipped after" in notebook.ok("view().run.error")
+    eventually(lambda: notebook.ok("view().run.state") == "'stopped'")
     rows = "rustray.runs('paged')[0].results[:2]"
     eventually(lambda: notebook.run(rows).value == "[{'ys': 10}, {'ys': 11}]")
     assert notebook.ok("set(page_data(view()).sources['points']['y']) == {10, 11, None}") == "True"

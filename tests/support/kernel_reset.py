@@ -14,6 +14,7 @@ from IPython import get_ipython
 
 import rustray
 from rustray._cells.code import once
+from rustray._cells.code.library_settings import recorded
 from rustray._cells.kernel.named_cells import named_cells
 from rustray._client import setup_steps
 from rustray._client.session import current
@@ -46,7 +47,12 @@ def reset() -> bool:
     start = getattr(shell, "start_for_tests", None)
     if start is None or not rustray.is_initialized() or current() is not start.session:
         return False
-    if setup_steps._steps or "autoreload" in shell.extension_manager.loaded or _has_actors():
+    if (
+        setup_steps._steps
+        or recorded.all()
+        or "autoreload" in shell.extension_manager.loaded
+        or _has_actors()
+    ):
         return False
     _restore_process(start)
     _empty_notebook()

@@ -22,8 +22,11 @@ CELL_S = 90.0
 IMPORTS = "import rustray, time\nfrom pathlib import Path\nfrom tests.support import Gate, tick"
 OPEN = f"%load_ext rustray\n{IMPORTS}\n%rustray init --num-cpus 4"
 """The first cell of most test notebooks."""
-RESET = "%reset -f\nIn[:-1] = [''] * (len(In) - 1)\n__import__('gc').freeze()"
-"""Removes all variables and the history, which RustRay would read again after each reset. Without `freeze`, each later
+RESET = """%reset -f
+In[:-1] = [''] * (len(In) - 1)
+__import__('pkgutil').resolve_name('rustray._cells.code.library_settings:recorded').clear()
+__import__('gc').freeze()"""
+"""Removes all variables, the history, and the record of the settings of libraries. Without `freeze`, each later
 reset would search all imported libraries for garbage."""
 QUICK_EXIT = "--IPKernelApp.exec_lines=__import__('atexit').register(__import__('gc').freeze)"
 """Spares a kernel the last searches for garbage."""
@@ -155,8 +158,8 @@ class Notebook:
 
     def announce_page(self, dashboard: Shown, **message: object) -> None:
         """Send a message to the widget in this output, as its page does."""
-        model = dashboard.displays[0]["application/vnd.jupyter.widget-view+json"]["model_id"]
-        content = {"comm_id": model, "data": {"method": "custom", "content": message}}
+        channel = re.findall(r"rustray-picture-(\w+)", "".join(dashboard.html.values()))[0]
+        content = {"comm_id": channel, "data": {"method": "custom", "content": message}}
         self.client.shell_channel.send(self.client.session.msg("comm_msg", content))
 
     def make_gate(self, path: Path) -> Gate:

@@ -39,5 +39,5 @@ def test_the_page_stays_short_even_if_all_rows_lose() -> None:
     text = page(
         **{row.key: {OURS: [2], BASELINE: [2], **{name: [1] for name in row.rivals}} for row in ROWS},
     )
-    assert len({row.key for row in ROWS}) == len(ROWS) <= 40
+    assert len({row.key for row in ROWS}) == len(ROWS) <= 46
     assert len(text.replace("|", " ").split()) <= 1400  # the description of a real machine is longer

@@ -146,8 +146,7 @@ function RunList({ title, runs, isCurrent, isCut, onShowAll, cluster, actions }:
 
 /** Whether `run` is a later attempt of the ended cell or map `older`. */
 function replaces(run: IRun, older: IRun): boolean {
-  const isSame = run.kind === older.kind && run.name === older.name && run.notebook === older.notebook;
-  return isSame && hasElements(run) && !older.is_active && run.started > older.started;
+  return run.work === older.work && hasElements(run) && !older.is_active && run.started > older.started;
 }
 
 function shortList(attempts: IRun[]): IRun[] {

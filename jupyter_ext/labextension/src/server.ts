@@ -71,6 +71,8 @@ export interface IRun {
   error: string;
   workspace: string;
   is_active: boolean;
+  /** The same for the runs that replace each other. */
+  work: string;
   /** For example "failed after 12 s". */
   state_text: string;
   /** For example "15 of 360 done, 2 failed". */

@@ -26,6 +26,7 @@ from typing import NamedTuple, NotRequired, TypedDict
 from rustray._base.errors import ObjectLostError, OwnerDiedError, TaskCancelledError, TaskTimeoutError
 from rustray._base.errors.exception_state import ExceptionState, create_exception, read_state
 from rustray._base.errors.frames import FailedFrame, failed_frames, read_traceback, user_lines
+from rustray._base.errors.missing_imports import Imports, imports_at_failure, missing_import_note
 from rustray._base.errors.short_values import named
 from rustray._base.errors.task_error import (
     Caller,
@@ -79,6 +80,7 @@ class _FailedTask(TypedDict):
     arguments: str
     kept: tuple[int, bytes] | None
     callers: list[tuple[str, int | None, _Lines]]
+    imports: Imports | None
 
 
 class _PackedError(TypedDict):
@@ -142,10 +144,12 @@ def pack_error(
         )
     failed = TaskError(function_name, text, error, pid=pid, task_id=task_id)
     failed._trace = trace
-    return pack_task_error(failed)
+    return pack_task_error(failed, imports=imports_at_failure(frames))
 
 
-def pack_task_error(error: TaskError, callers: tuple[Caller, ...] | None = None) -> bytes:
+def pack_task_error(
+    error: TaskError, callers: tuple[Caller, ...] | None = None, imports: Imports | None = None
+) -> bytes:
     """Pack a plain TaskError. `callers` replaces its own callers."""
     cause = b"" if error.cause is None else _pack_cause(error.cause)
     text = error.traceback_str
@@ -168,6 +172,7 @@ def pack_task_error(error: TaskError, callers: tuple[Caller, ...] | None = None)
         arguments=trace.arguments,
         kept=trace.kept and (trace.kept.worker, trace.kept.key),
         callers=[(caller.function_name, caller.pid, _plain(caller.frames)) for caller in callers],
+        imports=imports,
     )
     stored = _pack_stored(error.cause) if cause and error.cause is not None else None
     return _pack(error.cause, cause, task, trace.sections, stored=stored)
@@ -339,6 +344,8 @@ def _task_error(task: _FailedTask, packed_cause: bytes) -> TaskError:
         note = f"(The exception object cannot be restored here: {type(error).__name__}: {error})"
         cause = None
         text, trace = _with_note(text, trace, note)
+    if (imports := task.get("imports")) and (hint := missing_import_note(imports)):
+        text, trace = _with_note(text, trace, hint)
     callers = tuple(Caller(name, process, _lines(frames)) for name, process, frames in task["callers"])
     failed = TaskError(
         task["function_name"], text, cause, pid=task["pid"], task_id=task["task_id"], callers=callers

@@ -13,6 +13,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from rustray._base.metrics.call_counts import ENDS, CallCounts, PackedCounts
 from rustray._base.metrics.histogram import BYTES, SECONDS, Histogram, Sparse
 from rustray._base.model.ids import NodeNumber
 from rustray._base.model.rows import FunctionRow, MapRow, TaskCountRow
@@ -23,7 +24,7 @@ FUNCTIONS = 300
 QUIET_S = 300.0
 """A function can be replaced by a new one if there was no report about it for this time."""
 PAUSE_S = 3.0
-"""After a pause of this length, the next task starts a new count of progress."""
+"""After a pause of this length, the calls of another cell or script start a new count of progress."""
 OTHER = "(other)"
 """Name for the sum of all other functions. It is not a valid function name."""
 
@@ -83,6 +84,10 @@ class OwnerMetrics(NamedTuple):
         Number of tasks that were waiting or running when their owner ended. Its node counts them.
     actor
         The id of the actor whose calls are waiting or running.
+    succeeded
+        Number of tasks that have returned. Their workers report them too, unless their node dies first.
+    caller
+        Identifies the cell or script that has submitted the tasks, or is "" if that is unknown.
     """
 
     name: str
@@ -98,6 +103,8 @@ class OwnerMetrics(NamedTuple):
     map: MapRow | None = None
     lost: Count = 0
     actor: bytes = b""
+    succeeded: Count = 0
+    caller: str = ""
 
     @property
     def has_tasks(self) -> bool:
@@ -106,7 +113,13 @@ class OwnerMetrics(NamedTuple):
     def present(self) -> OwnerMetrics:
         """Return this row without the numbers that count since the previous report."""
         return OwnerMetrics(
-            self.name, self.waiting, self.running, self.suspended, map=self.map, actor=self.actor
+            self.name,
+            self.waiting,
+            self.running,
+            self.suspended,
+            map=self.map,
+            actor=self.actor,
+            caller=self.caller,
         )
 
     def as_lost(self) -> OwnerMetrics:
@@ -151,7 +164,7 @@ class Functions:
         if name != OTHER:
             self._metrics[name] = metrics
         if now - metrics.last > PAUSE_S and all(name != active for active, _row in self._now()):
-            metrics.end_pause()
+            metrics.counts.end_pause(metrics.ended_calls(), metrics.last)
         metrics.last = now
         return metrics
 
@@ -263,12 +276,12 @@ class PackedMetrics(NamedTuple):
     histograms: dict[str, Sparse]
     sums: dict[str, float]
     numbers: dict[str, int | float]
-    before_pause: dict[str, int]
+    counts: PackedCounts
     elements: dict[str, int]
 
 
 _HISTOGRAMS = ("run", "wait", "memory")
-_COUNTS = ("finished", "ahead", "failed", "cancelled", "lost", "retried", "cpu")
+_COUNTS = ("finished", "ahead", "failed", "cancelled", "lost", "retried", "succeeded", "cpu")
 _MOST = ("longest", "peak", "last")
 
 
@@ -283,22 +296,32 @@ class FunctionMetrics:
         self.run = Histogram(SECONDS)
         self.wait = Histogram(SECONDS)
         self.memory = Histogram(BYTES)
-        self.finished = self.ahead = self.failed = self.cancelled = self.lost = self.retried = 0
+        self.finished = self.ahead = self.failed = self.cancelled = self.lost = self.retried = (
+            self.succeeded
+        ) = 0
         self.longest = self.cpu = self.last = 0.0
         self.peak = 0
         self.map: MapRow | None = None
-        self._before_pause: dict[str, int] = {}
+        self.counts = CallCounts()
         self._elements = Counter[str]()
 
-    def end_pause(self) -> None:
-        """Keep the counters, so that a view that opens later knows where the present count has started."""
-        self._before_pause = {
-            name: getattr(self, name) - self._elements[name]
-            for name in ("finished", "failed", "cancelled", "lost", "ahead")
-        }
+    @property
+    def _unreported(self) -> int:
+        """The successes that only their owners have reported."""
+        return max(0, self.succeeded - (self.finished - self._elements["finished"]))
+
+    def ended_calls(self) -> dict[str, int]:
+        """Return ENDS and "ahead", without the elements of maps."""
+        counters = {name: getattr(self, name) - self._elements[name] for name in (*ENDS, "ahead")}
+        counters["finished"] += self._unreported
+        counters["ahead"] += self._unreported
+        return counters
 
     def add_owned(self, row: OwnerMetrics) -> None:
+        if row.caller:
+            self.counts.on_caller(row.caller)
         self.wait.merge(row.waits, row.waited)
+        self.succeeded += row.succeeded
         self.finished += row.finished
         self.failed += row.failed
         self.cancelled += row.cancelled
@@ -315,7 +338,7 @@ class FunctionMetrics:
         histograms = {name: getattr(self, name).sparse() for name in _HISTOGRAMS}
         sums = {name: getattr(self, name).sum for name in _HISTOGRAMS}
         numbers = {name: getattr(self, name) for name in (*_COUNTS, *_MOST)}
-        return PackedMetrics(histograms, sums, numbers, self._before_pause, dict(self._elements))
+        return PackedMetrics(histograms, sums, numbers, self.counts.pack(), dict(self._elements))
 
     def add(self, packed: PackedMetrics) -> FunctionMetrics:
         """Add the result of `pack` to these metrics."""
@@ -325,8 +348,7 @@ class FunctionMetrics:
             setattr(self, name, getattr(self, name) + packed.numbers[name])
         for name in _MOST:
             setattr(self, name, max(getattr(self, name), packed.numbers[name]))
-        for name, count in packed.before_pause.items():
-            self._before_pause[name] = self._before_pause.get(name, 0) + count
+        self.counts.add(packed.counts)
         self._elements.update(packed.elements)
         return self
 
@@ -342,14 +364,14 @@ class FunctionMetrics:
 
         row: FunctionRow = {
             "name": name,
-            "finished": self.finished,
+            "finished": self.finished + self._unreported,
             "failed": self.failed,
             "cancelled": self.cancelled,
             "lost": self.lost,
             "retried": self.retried,
             "running": sum(sum((*owner.running.values(), *owner.suspended.values())) for owner in present),
             "waiting": sum(owner.waiting for owner in present),
-            "ahead": self.ahead,
+            "ahead": self.ahead + self._unreported,
             "maps": list(filter(None, maps)),
             "last": self.last,
             "mean_s": run.mean,
@@ -364,8 +386,10 @@ class FunctionMetrics:
         }
         if self._elements:
             row["elements"] = dict(self._elements)
-        if self._before_pause:
-            row["before_pause"] = self._before_pause
+        if self.counts.start:
+            row["before_count"] = self.counts.start
+        if self.counts.failed:
+            row["failed_count"] = self.counts.failed
         if histograms:
             row["run_histogram"] = run.row()
             row["wait_histogram"] = wait.row()

@@ -9,6 +9,10 @@ from rustray._base.errors.task_error import is_rustray_file, is_standard_file
 
 MAX_LINES = 30
 """Of a longer stack, only the innermost lines are kept."""
+PEEK_FILE = "<peek>"
+"""The name of the expression of a peek in a stack."""
+PEEK_LIMIT_S = 10.0
+"""The longest time for which this expression may hold up the work."""
 
 
 class StackLine(NamedTuple):

@@ -221,6 +221,16 @@ class MapRow(TypedDict):
     remaining_s: float | None
 
 
+class FailedCount(TypedDict):
+    """The calls that an earlier cell or script has made of a function. `last` is when they ended."""
+
+    done: int
+    failed: int
+    cancelled: int
+    lost: int
+    last: float
+
+
 class FunctionRow(TypedDict):
     name: str
     finished: int
@@ -243,7 +253,8 @@ class FunctionRow(TypedDict):
     cpu_s: float
     peak_memory: int
     elements: NotRequired[dict[str, int]]  # how many of the ended tasks were elements of maps
-    before_pause: NotRequired[dict[str, int]]  # the other ended tasks and `ahead` after the latest pause
+    before_count: NotRequired[dict[str, int]]  # the other ended tasks and `ahead`: see `CallCounts.start`
+    failed_count: NotRequired[FailedCount]
     run_histogram: NotRequired[HistogramRow]
     wait_histogram: NotRequired[HistogramRow]
     memory_histogram: NotRequired[HistogramRow]

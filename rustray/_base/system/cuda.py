@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import functools
 import os
+from collections.abc import Iterator
 from typing import Any
 
 _FATAL = frozenset({214, 700, 702, 710, *range(714, 720)})
 """After these errors of the driver, such as a device-side assert, only a new process can use the GPU."""
 _NOT_SUPPORTED = 801
+_RELAXED_CAPTURE = 2
 
 _driver: int | None = None
 
@@ -66,3 +69,15 @@ def uuid_of(number: int) -> str:
 def is_broken() -> bool:
     """Wait for the GPU of this thread, and return whether it has a fatal error."""
     return _driver is not None and _function(b"cuCtxSynchronize")() in _FATAL
+
+
+@contextlib.contextmanager
+def beside_graph_capture() -> Iterator[None]:
+    """Let this thread use CUDA while another one captures a CUDA graph. By default, that makes the capture fail."""
+    find_driver()
+    exchange_mode, mode = _function(b"cuThreadExchangeStreamCaptureMode"), ctypes.c_int(_RELAXED_CAPTURE)
+    exchange_mode(ctypes.byref(mode))
+    try:
+        yield
+    finally:
+        exchange_mode(ctypes.byref(mode))

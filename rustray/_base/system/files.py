@@ -71,23 +71,26 @@ def uncounted_read(fd: int, size: int, offset: int) -> bytes:
 
 def io_counters() -> IoCounters | None:
     """Return the bytes of all calls of `read` and `write` in this process, or None on systems without /proc."""
-    counters = _read_counters("/proc/self/io")
-    if counters is None:
+    try:
+        text = read_system_file("/proc/self/io")
+    except OSError:
         return None
-    return counters._replace(read=counters.read - _uncounted_bytes)
+    counters = _counters_in(text)
+    read = counters.read - _uncounted_bytes
+    uncount(len(text))
+    return counters._replace(read=read)
 
 
 def bytes_read_by(native_id: int | None) -> int:
     """Return the bytes of all calls of `read` in a running thread. 0 if they are unknown."""
-    counters = _read_counters(f"/proc/self/task/{native_id}/io")
-    return counters.read if counters else 0
-
-
-def _read_counters(path: str) -> IoCounters | None:
     try:
-        words = read_system_file(path).split()
+        return _counters_in(read_system_file(f"/proc/self/task/{native_id}/io")).read
     except OSError:
-        return None
+        return 0
+
+
+def _counters_in(text: bytes) -> IoCounters:
+    words = text.split()
     return IoCounters(read=int(words[1]), written=int(words[3]))  # "rchar" and "wchar" in proc_pid_io(5)
 
 

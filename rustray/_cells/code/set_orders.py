@@ -7,15 +7,14 @@ in its own order, as with `zip(words, counts)`. So the worker gets that order: s
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterable, Iterator
-from types import FunctionType
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
 from rustray._cells.code.assigned_names import identifiers_in
 from rustray._cells.code.cell_source import CellCode
+from rustray._cells.code.possible_values import PossibleValues
 from rustray._cells.variables.ordered_sets import PASSES_ITEMS, USES_POSITIONS, SetOrder, called
-from rustray._cells.variables.sharing import with_globals
-from rustray._pickling.definitions import Definition, definitions_of
+from rustray._pickling.definitions import Definition
 
 _IGNORES_ORDER = frozenset(
     {
@@ -26,44 +25,26 @@ _IGNORES_ORDER = frozenset(
 _APPENDS = frozenset({"append", "appendleft", "extend", "insert", "writerow"})
 
 
-def orders_in(code: CellCode, space: dict[str, Any]) -> dict[str, SetOrder]:
-    """Return each of these sets that may have another order in a worker."""
-    sets = {
-        name for name, value in space.copy().items() if type(value) in (set, frozenset) and len(value) > 1
-    }
-    if not sets:
-        return {}
-    in_cell = set(_ordered_names(code.tree)).intersection(code.reads)
+def orders_in(code: CellCode, space: dict[str, Any], hidden: Collection[str] = ()) -> dict[str, SetOrder]:
+    """Return each of these sets that may have another order in a worker, by the expression that names it."""
+    values = PossibleValues(code, space, hidden)
     inner = (node for node in ast.walk(code.tree) if isinstance(node, Definition))
-    names = {name for node in inner for name in _ordered_names(node)} & in_cell
-    trees: list[ast.AST] = [code.tree]
-    parameters = {}
-    for name, function in _functions(with_globals(code.reads, space).items(), space):
-        own = function.__code__.co_varnames
-        for definition in definitions_of(function.__code__):
-            trees.append(definition)
-            ordered = set(_ordered_names(definition))
-            names |= ordered.difference(own, function.__code__.co_cellvars)
-            parameters[name] = [part.arg in ordered for part in definition.args.args]
-    for call in (node for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Call)):
-        for argument, is_ordered in zip(call.args, parameters.get(called(call), ()), strict=False):
-            if is_ordered and isinstance(argument, ast.Name):
-                names.add(argument.id)
-    return {
-        name: SetOrder(members, list(members), list(map(hash, members)), is_in_function=name in names)
-        for name in sorted((in_cell | names) & sets)
-        if _may_differ(members := space[name])
-    }
-
-
-def _functions(variables: Iterable[tuple[str, object]], space: object) -> Iterator[tuple[str, FunctionType]]:
-    """Yield the notebook's functions by their names, and the methods of its classes without a name."""
-    for name, value in variables:
-        kind = value if issubclass(type(value), type) else type(value)
-        methods = vars(kind).values() if kind.__module__ == "__main__" else ()
-        for part in (value, *methods):
-            if type(part) is FunctionType and part.__globals__ is space:
-                yield name if part is value else "", part
+    in_functions = {node for definition in inner for node in _ordered(definition)}
+    sets: dict[int, tuple[str, Any]] = {}
+    used_in_functions: set[int] = set()
+    for scope in values.scopes:
+        for node in _ordered(scope.tree):
+            found = [value for value in values.of(node, scope) if type(value) in (set, frozenset)]
+            for members in found:
+                sets.setdefault(id(members), (ast.unparse(node), members))
+            if scope.tree is not code.tree or node in in_functions:
+                used_in_functions.update(map(id, found))
+    orders: dict[str, SetOrder] = {}
+    for key, (text, members) in sets.items():
+        if len(members) > 1 and _may_differ(members):
+            order = SetOrder(members, list(members), list(map(hash, members)), key in used_in_functions)
+            orders[f"{text} (number {len(orders)})" if text in orders else text] = order
+    return dict(sorted(orders.items(), key=lambda item: item[0]))
 
 
 def _may_differ(members: Iterable[object]) -> bool:
@@ -72,8 +53,8 @@ def _may_differ(members: Iterable[object]) -> bool:
     return not {int, float}.issuperset(map(type, order)) or order != list(set(order))
 
 
-def _ordered_names(node: ast.AST, is_kept: bool = True) -> Iterator[str]:
-    """Yield the variables whose order gives positions. `is_kept` says whether the order of the node's value counts."""
+def _ordered(node: ast.AST, is_kept: bool = True) -> Iterator[ast.expr]:
+    """Yield the expressions whose order gives positions. With `is_kept`, the order of the node's value counts."""
     iterated: list[ast.expr] = []
     children = list(ast.iter_child_nodes(node))
     keeps = True
@@ -95,10 +76,10 @@ def _ordered_names(node: ast.AST, is_kept: bool = True) -> Iterator[str]:
                 iterated = [iterable]
             else:
                 children.remove(iterable)
-                yield from _ordered_names(iterable, is_kept=False)
-    yield from (part.id for part in iterated if isinstance(part, ast.Name))
+                yield from _ordered(iterable, is_kept=False)
+    yield from iterated
     for child in children:
-        yield from _ordered_names(child, keeps)
+        yield from _ordered(child, keeps)
 
 
 def _appends(loop: ast.For) -> bool:

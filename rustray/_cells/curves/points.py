@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Sequence
-from itertools import chain, groupby
+from itertools import chain, groupby, pairwise
 from typing import Any
+
+from rustray._integrations.torch_scalars import is_gpu_scalar
 
 Points = list[tuple[int, float]]
 BUCKETS = 128
@@ -13,6 +16,9 @@ BUCKETS = 128
 MAX_ROW = 8
 """A longer tuple or array is a vector of features, and not a row of measurements."""
 MAX_KEYS = 30
+_COUNTER = re.compile(
+    r"step|epoch|iter|batch|fold|episode|round|trial|seed|index|idx|'(it|[a-z])'|:, 0]", re.IGNORECASE
+)
 
 
 def _shape(value: Any) -> tuple[int, ...] | None:
@@ -46,7 +52,7 @@ def numbers_in(item: Any) -> int:
     entries = [entry for (entry,) in columns_of([item]).values()]
     if any(getattr(type(entry), "shape", None) and entry.shape for entry in entries):
         return 0
-    return sum(_number(entry) is not None for entry in entries)
+    return sum(is_gpu_scalar(entry) or _number(entry) is not None for entry in entries)
 
 
 def _extremes(indices: Sequence[int], values: Sequence[Any]) -> Points:
@@ -74,7 +80,11 @@ def extended(points: Points, indices: range, values: Sequence[Any]) -> Points:
     return [point for bucket in buckets for point in _extremes(*bucket)]
 
 
-def is_counter(points: Points) -> bool:
-    """Return whether a column only numbers its rows, as "step" and "epoch" do."""
+def is_counter(key: str, points: Points) -> bool:
+    """Return whether a column only numbers its rows, as "step" and "epoch" do. A count such as "correct" does not."""
     numbers = [number for _at, number in points]
-    return all(map(float.is_integer, numbers)) and numbers == sorted(numbers)
+    if not (all(map(float.is_integer, numbers)) and numbers == sorted(numbers)):
+        return False
+    slopes = {(later - number) / (after - at) for (at, number), (after, later) in pairwise(points)}
+    is_even = len(slopes) <= 1 if key.startswith("[:") else slopes <= {0.0}
+    return is_even or bool(_COUNTER.search(key))

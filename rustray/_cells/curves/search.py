@@ -20,8 +20,10 @@ MAX_DEPTH = 3
 MAX_FRAMES = 12
 _LEAVES = type, ModuleType, FunctionType, str, bytes, int, float, tuple, set, type(None)
 
+type Items = list[Any] | deque[Any]
 
-def find_lists(space: dict[str, Any], stack: Sequence[FrameType]) -> Iterator[tuple[str, list[Any]]]:
+
+def find_lists(space: dict[str, Any], stack: Sequence[FrameType]) -> Iterator[tuple[str, Items]]:
     """Search the global variables of a cell and its running functions. Each list gets its shortest name."""
     frames = [frame for frame in stack if not _is_plumbing(frame.f_code.co_filename)][:MAX_FRAMES]
     used = [name for frame in frames for name in frame.f_code.co_names[:MAX_CHILDREN]]
@@ -34,9 +36,10 @@ def find_lists(space: dict[str, Any], stack: Sequence[FrameType]) -> Iterator[tu
         if issubclass(kind, _LEAVES) or id(value) in seen:
             continue
         seen.add(id(value))
-        if kind is list:
+        if kind is list or kind is deque:
             yield name, value
-        if kind is list or depth == MAX_DEPTH or len(queue) > MAX_VISITS:
+            continue
+        if depth == MAX_DEPTH or len(queue) > MAX_VISITS:
             continue
         if issubclass(kind, dict):
             entries = list(islice(dict.items(value), MAX_CHILDREN))

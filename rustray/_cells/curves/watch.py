@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import contextlib
 import math
+import re
 import threading
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from types import FrameType
 from typing import Any
 
 from rustray._base.model.previews import MAX_CURVES
 from rustray._base.wire.messages.tasks import Curves
-from rustray._cells.curves.points import Points, columns_of, extended, is_counter, numbers_in
-from rustray._cells.curves.search import find_lists
+from rustray._cells.curves.growing_list import GrowingList
+from rustray._cells.curves.growth import Sighting
+from rustray._cells.curves.points import Points, numbers_in
+from rustray._cells.curves.returns import ReturnWatch
+from rustray._cells.curves.search import Items, find_lists
 from rustray._client.session import current
 from rustray._maps.preview.cells import shortened
 from rustray._worker.channel import running
-from rustray._worker.stacks import stack_of
+from rustray._worker.stacks import is_own, locals_of, stack_of
 from rustray._worker.time_limits import frame_of
 
 FIRST_S = 1.0
@@ -25,76 +31,115 @@ FIRST_S = 1.0
 SCAN_S = 2.0
 NUMBERS_PER_SCAN = 40_000
 """Reading this many plain numbers takes at most 0.5 % of `SCAN_S`."""
-ROW_COST = 4
-"""A number in a row or in a tensor counts as this many plain numbers."""
-
-
-class GrowingList:
-    """One list, and the curves of the items that were read. The last item may still change, as in `sums[-1] += x`."""
-
-    def __init__(self, name: str, items: list[Any]) -> None:
-        self.name = name
-        self.items = items
-        self._read = 0
-        self._ends: list[object] = []  # the first and the last item that were read
-        self._curves: dict[str, Points] = {}
-
-    def unread_cost(self) -> int:
-        """Return the cost of `read`, in plain numbers. If the list was emptied or sorted, its curves begin anew."""
-        items = self.items
-        ends = items[:1] + items[self._read - 1 : self._read]
-        if list(map(id, ends)) != list(map(id, self._ends)):
-            self._read = 0
-            self._curves = {}
-        cost = 1 if type(items[-1]) in (int, float) else ROW_COST * numbers_in(items[-1])
-        return cost * (len(items) - self._read)
-
-    def read(self, step: int) -> dict[str, Points]:
-        """Read each `step`th new item. Return the curves by the ends of their names."""
-        last = len(self.items) - 1
-        if new := self.items[self._read : last : step]:
-            for key, values in columns_of(new).items():
-                self._curves[key] = extended(self._curves.get(key, []), range(self._read, last, step), values)
-            self._read = last
-            self._ends = [self.items[0], self.items[last - 1]]
-        curves = self._curves.copy()
-        for key, values in columns_of([self.items[last]]).items():
-            curves[key] = curves.get(key, []) + extended([], range(last, last + 1), values)
-        return {key: points for key, points in curves.items() if points}
+MAX_FILLINGS = 10
+"""Of a list that is filled several times, as for each fold, this many curves are kept."""
+_AGES = {0: "newest", 1: "2nd newest", 2: "3rd newest"}
 
 
 class CurveWatch:
     """The curves of one cell with the global variables `space`. It has no clock and sends nothing.
 
     It keeps a growing list until the first scan that no longer finds it. So a curve gets its last numbers, even if its
-    function has returned between two scans.
+    function has returned between two scans. Each later list of the same name is a further filling.
     """
 
     def __init__(self, space: dict[str, Any]) -> None:
         self._space = space
-        self._lengths: dict[int, int] = {}  # by the id of each list of the last scan
-        self._growing: dict[int, GrowingList] = {}
+        self._sightings: dict[int | str, Sighting] = {}  # of the last scan, both by id and by name
+        self._growing: dict[int, GrowingList] = {}  # by the id of the list
+        self._fillings: dict[str, deque[dict[str, Points]]] = {}  # the `shown` of each name, the newest first
+        self._newest: dict[str, Sighting | None] = {}  # of the newest filling of each name
+        self._on_gpu: list[GrowingList] = []  # ended lists whose last numbers have not arrived yet
+        self._returned: list[tuple[str, Items]] = []
+        self._returns_left = MAX_FILLINGS  # until the next scan
+        self._returns = ReturnWatch(self._on_return)
         self._curves = Curves({}, is_partial=False)
 
-    def scan(self, stack: Sequence[FrameType]) -> Curves | None:
-        """Return all curves, or None if nothing has changed."""
-        found = {id(items): (name, items) for name, items in find_lists(self._space, stack)}
-        lost = [self._growing.pop(key) for key in self._growing.keys() - found.keys()]
-        for key, (name, items) in found.items():
-            has_grown = len(items) > self._lengths.get(key, len(items))
-            if has_grown and key not in self._growing and len(self._growing) < MAX_CURVES:
-                self._add(name, items)
-        self._lengths = {key: len(items) for key, (_name, items) in found.items()}
-        return self._read([*lost, *self._growing.values()])
+    def close(self) -> None:
+        self._returns.close()
 
-    def _add(self, name: str, items: list[Any]) -> None:
-        with contextlib.suppress(Exception):  # see `_read`
-            if numbers_in(items[-1]):
-                while any(other.name == name for other in self._growing.values()):
-                    name += "'"
-                self._growing[id(items)] = GrowingList(name, items)
+    def scan(self, stack: Sequence[FrameType], *, is_last: bool = False) -> Curves | None:
+        """Return all curves, or None if nothing has changed. `is_last`: the cell has ended."""
+        returned, self._returned = self._returned, []
+        self._returns_left = MAX_FILLINGS
+        present = {id(items): (name, items) for name, items in find_lists(self._space, stack)}
+        ended = self._on_gpu + [self._growing.pop(key) for key in self._ended_ids(present)]
+        for name, items in returned:
+            if all(growing.items is not items for growing in (*ended, *self._growing.values())):
+                with contextlib.suppress(Exception):  # see `_read`
+                    self._add(name, items, ended)
+                    if id(items) not in present and id(items) in self._growing:
+                        ended.append(self._growing.pop(id(items)))
+        sightings: dict[int | str, Sighting] = {}
+        for key, (name, items) in present.items():
+            with contextlib.suppress(Exception):
+                self._follow(name, items, ended)
+                if sighting := Sighting.of(items):
+                    sightings[key] = sightings[name] = sighting
+        self._sightings = sightings
+        self._watch_returns(stack)
+        curves = self._read([*ended, *self._growing.values()], is_last=is_last)
+        self._on_gpu = [growing for growing in ended if growing.has_numbers_on_gpu]
+        return curves
 
-    def _read(self, lists: list[GrowingList]) -> Curves | None:
+    def _ended_ids(self, present: dict[int, tuple[str, Items]]) -> list[int]:
+        """Return the lists that are gone, or have passed their name to a new list, as after `last = train()`."""
+        new = {name for key, (name, _items) in present.items() if key not in self._growing}
+        return [
+            key
+            for key, growing in self._growing.items()
+            if key not in present or (growing.name in new and present[key][0] != growing.name)
+        ]
+
+    def _follow(self, name: str, items: Items, ended: list[GrowingList]) -> None:
+        if any(growing.items is items for growing in ended):
+            return
+        if growing := self._growing.get(id(items)):
+            if growing.was_emptied():
+                self._begin(growing.name, items)
+            return
+        earlier = filter(None, (self._sightings.get(id(items)), self._sightings.get(name)))
+        has_grown = any(sighting.has_grown_into(items) for sighting in earlier)
+        taken = {other.name for other in self._growing.values()}
+        is_next = name in self._fillings and name not in taken and id(items) not in self._sightings
+        if (has_grown or is_next) and len(self._growing) < MAX_CURVES:
+            while name in taken:
+                name += "'"
+            self._add(name, items, ended)
+
+    def _add(self, name: str, items: Items, ended: list[GrowingList]) -> None:
+        """A list that begins like the newest filling of its name continues that curve."""
+        if not numbers_in(items[-1]):
+            return
+        if (newest := self._newest.get(name)) and newest.is_start_of(items):
+            for growing in ended:
+                if growing.shown is self._fillings[name][0]:
+                    ended.remove(growing)
+                    growing.items = items
+                    self._growing[id(items)] = growing
+                    return
+            self._fillings[name].popleft()  # some scans have not found this list
+        self._begin(name, items)
+
+    def _begin(self, name: str, items: Items) -> None:
+        if name in self._fillings or len(self._fillings) < MAX_CURVES:
+            growing = self._growing[id(items)] = GrowingList(name, items)
+            self._fillings.setdefault(name, deque(maxlen=MAX_FILLINGS)).appendleft(growing.shown)
+            self._newest[name] = Sighting.of(items)
+
+    def _watch_returns(self, stack: Sequence[FrameType]) -> None:
+        variables = {re.split(r"\W", growing.name)[0] for growing in self._growing.values()}
+        for frame in filter(is_own, stack):
+            if not variables.isdisjoint(frame.f_code.co_varnames + frame.f_code.co_cellvars):
+                self._returns.add(frame.f_code)
+
+    def _on_return(self, frame: FrameType) -> None:
+        if self._returns_left:  # a function may return very often
+            self._returns_left -= 1
+            lists = find_lists(locals_of(frame), [])
+            self._returned += [(name, items) for name, items in lists if name in self._fillings]
+
+    def _read(self, lists: list[GrowingList], *, is_last: bool) -> Curves | None:
         """A list that grows too fast is only sampled. The plots then say so."""
         costs = {}
         for growing in lists:
@@ -102,17 +147,24 @@ class CurveWatch:
             with contextlib.suppress(Exception):
                 costs[growing] = growing.unread_cost()
         step = 1 + sum(costs.values()) // NUMBERS_PER_SCAN
-        before = self._curves
-        curves = before.points.copy()
         for growing in costs:
             with contextlib.suppress(Exception):
-                for key, points in growing.read(step).items():
-                    name = shortened(growing.name + key)
-                    is_wanted = not (key and is_counter(points))
-                    if name in curves or (is_wanted and len(curves) < MAX_CURVES):
-                        curves[name] = points
+                growing.read(step, is_last=is_last)
+                if growing.shown is self._fillings[growing.name][0]:
+                    self._newest[growing.name] = Sighting.of(growing.items)
+        before = self._curves
+        curves = dict(islice(self._labelled(), MAX_CURVES))
         self._curves = Curves(curves, is_partial=before.is_partial or step > 1)
         return None if self._curves == before else self._curves
+
+    def _labelled(self) -> Iterator[tuple[str, Points]]:
+        """Yield the newest filling of each list, then the one before it, and so on."""
+        fillings = {name: list(filter(None, all_shown)) for name, all_shown in self._fillings.items()}
+        for age in range(MAX_FILLINGS):
+            for name, shown in fillings.items():
+                label = f" ({_AGES.get(age, f'{age + 1}th newest')})" if len(shown) > 1 else ""
+                for key, points in shown[age].items() if age < len(shown) else ():
+                    yield shortened(name + key) + label, points
 
 
 @contextlib.contextmanager
@@ -127,8 +179,8 @@ def watching_curves(space: dict[str, Any]) -> Iterator[None]:
     watch = CurveWatch(space)
     first = due = time.monotonic() + FIRST_S
 
-    def send(stack: Sequence[FrameType]) -> None:
-        if curves := watch.scan(stack):
+    def send(stack: Sequence[FrameType], *, is_last: bool = False) -> None:
+        if curves := watch.scan(stack, is_last=is_last):
             task.notify(curves)
             task.channel.flush()
 
@@ -150,5 +202,6 @@ def watching_curves(space: dict[str, Any]) -> Iterator[None]:
         with lock:
             has_scanned = due > first
             due = math.inf  # a tick may have begun already
+            watch.close()
             if has_scanned:
-                send([])
+                send([], is_last=True)

@@ -6,7 +6,7 @@ import ast
 import re
 from typing import Any, NamedTuple, NoReturn
 
-from rustray._cells.cell_input import SET_ORDERS, CellInput
+from rustray._cells.cell_input import CellInput
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.worker_cell import cell_tree, compiled
 from rustray._client.scheduling_classes import key_of
@@ -17,6 +17,7 @@ from rustray._integrations.settings.cell_settings import read_settings
 from rustray._maps.driver.options import MapOptions
 from rustray._maps.driver.spec import Work
 from rustray._maps.worker.shared import Build
+from rustray._pickling.ordered_sets import SET_ORDERS
 
 FIRST_LINE_CHARS = 40
 

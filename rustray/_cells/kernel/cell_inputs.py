@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING
 
 from rustray._base.model.atoms import ATOMS
-from rustray._cells.cell_input import SET_ORDERS, CellInput
+from rustray._cells.cell_input import CellInput
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.code.set_orders import orders_in
 from rustray._cells.kernel.arrival import captured, fetch_needed
@@ -20,6 +20,7 @@ from rustray._cells.workspaces.workspace import Prepared
 from rustray._integrations.autoreload import autoreloaded
 from rustray._pickling import modules
 from rustray._pickling.global_names import names_in_query, names_in_text
+from rustray._pickling.ordered_sets import SET_ORDERS
 from rustray._pickling.pickler import can_be_pickled
 from rustray._pickling.snapshot import Overlay
 from rustray._values.parts import NEAR_PARTS, parts_of
@@ -45,8 +46,7 @@ def for_plain_cell(shell: InteractiveShell, code: CellCode, cell: CellInput) -> 
 
 
 def _add_orders(shell: InteractiveShell, code: CellCode, cell: CellInput) -> None:
-    orders = orders_in(code, shell.user_ns)
-    if orders := {name: orders[name] for name in orders if not (cell.loop and name in cell.loop.own)}:
+    if orders := orders_in(code, shell.user_ns, hidden=cell.loop.own if cell.loop else ()):
         cell.variables[SET_ORDERS] = orders
 
 

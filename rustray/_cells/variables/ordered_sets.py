@@ -1,13 +1,14 @@
 """In the worker of a cell: gives the cell's own lines the sets of the notebook in the order of the notebook.
 
-No copy of a set can have that order. So the lines get a list instead. A function is compiled already, or returns to the
-notebook. If it needs the order, the cell is refused, and so is a loop. `code/set_orders.py` finds these sets.
+No copy of a set can have that order. So the lines get a list instead, and the set keeps its type. A function is
+compiled already, so it gets a subclass, as a loop does: see `_pickling.ordered_sets`. `code/set_orders.py` finds these
+sets.
 """
 
 from __future__ import annotations
 
 import ast
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from rustray._base.errors import UnsupportedError
@@ -31,11 +32,10 @@ class SetOrder(NamedTuple):
         return list(self.members) != self.order or list(map(hash, self.members)) != self.hashes
 
 
-def explain_order(name: str) -> tuple[str, str]:
-    """Return the problem, and the advice."""
-    return (
-        f"The code builds a sequence from the set `{name}`, which has another order in the workers.",
-        f"Write sorted({name}) wherever its order matters, or {name} = list({name}) in the notebook.",
+def changed_order(name: str) -> UnsupportedError:
+    return UnsupportedError(
+        f"The code changes the set `{name}` and builds a sequence from it, but the changed set has another order in "
+        f"the worker than in the notebook. Write sorted({name}) wherever its order matters."
     )
 
 
@@ -43,19 +43,20 @@ def called(call: ast.Call) -> str:
     return str(getattr(call.func, "id", None) or getattr(call.func, "attr", "?"))
 
 
-def keep_orders(node: ast.AST, names: Container[str]) -> None:
-    """Pass these variables through `in_order` wherever the code iterates over them."""
+def keep_orders(node: ast.AST) -> None:
+    """Pass each value that may be such a set through `in_order`, wherever the code iterates over it."""
 
     def ordered(part: ast.expr, reader: str = "") -> ast.expr:
-        if not (isinstance(part, ast.Name) and part.id in names):
+        is_item = isinstance(part, ast.Call) and called(part) == "get"
+        if not (is_item or isinstance(part, ast.Name | ast.Attribute | ast.Subscript)):
             return part
-        arguments: list[ast.expr] = [part, ast.Constant(part.id), ast.Constant(reader)]
+        arguments: list[ast.expr] = [part, ast.Constant(reader)]
         call = ast.Call(ast.Name(IN_ORDER, ast.Load()), arguments, [])
         return ast.fix_missing_locations(ast.copy_location(call, part))
 
     for child in ast.iter_child_nodes(node):
         if not isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
-            keep_orders(child, names)
+            keep_orders(child)
     match node:
         case ast.For() | ast.comprehension():
             node.iter = ordered(node.iter)
@@ -65,13 +66,13 @@ def keep_orders(node: ast.AST, names: Container[str]) -> None:
             node.args = [ordered(part, called(node)) for part in node.args]
 
 
-def in_order(orders: Mapping[str, SetOrder], value: Any, name: str, reader: str) -> object:
+def in_order(orders: Mapping[int, tuple[str, SetOrder]], value: Any, reader: str) -> object:
     """Raises UnsupportedError if the cell has changed the set. Then `next(iter(members))` may still give any member."""
-    members, order, *_rest = orders[name]
-    if value is not members:
+    if id(value) not in orders:
         return value
+    name, (members, order, *_rest) = orders[id(value)]
     if len(members) == len(order) and members.issuperset(order):
         return order
     if reader == "iter":
         return value
-    raise UnsupportedError(" ".join(explain_order(name)))
+    raise changed_order(name)

@@ -7,6 +7,8 @@ from collections.abc import Collection, Container, Iterator
 from itertools import chain
 from typing import Any
 
+from rustray._changes.judge import Observed, Verdict, counts_its_keys, judge
+from rustray._changes.program import Program
 from rustray._integrations.cloudpickle import by_identity, identity_of
 from rustray._pickling.hooks import OnArrival
 from rustray._pickling.layouts import items_of
@@ -15,15 +17,7 @@ from rustray._pickling.local_modules.baseline import changed_states
 from rustray._pickling.local_modules.contents import is_plain_data
 from rustray._pickling.local_modules.edits import AttributeEdit, DeleteAttribute
 from rustray._pickling.local_modules.nodes import Kind, ObjectNode
-from rustray._pickling.local_modules.own_changes import (
-    CACHE_NAME,
-    OwnChange,
-    changes_since,
-    counts_its_keys,
-    is_loaded,
-    whole_scope,
-    writes_of,
-)
+from rustray._pickling.local_modules.own_changes import OwnChange, changes_since, whole_scope
 from rustray._pickling.local_modules.scopes import Path
 from rustray._pickling.local_modules.writers import methods_of
 from rustray._pickling.pickler import can_be_pickled
@@ -37,6 +31,8 @@ from rustray._values.shared_data import (
     received_classes,
 )
 from rustray.stable import stable_name
+
+_LOADS = Verdict.LOAD, Verdict.RELOAD
 
 
 class OutsideWatch:
@@ -63,7 +59,7 @@ class OutsideWatch:
         ]
 
     def _counts(self, data: SharedData) -> bool:
-        return data.name in self._written or not data.is_cache
+        return data.name in self._written or not data.is_only_filled
 
     def changes(self) -> tuple[dict[str, list[Change]], set[str]]:
         """Return the changes by their labels, such as "config.RATE", and the labels of those that cannot be sent."""
@@ -80,7 +76,7 @@ class OutsideWatch:
     def _of_data(self) -> Iterator[tuple[str, list[Change]]]:
         for key, (data, length) in self._data.copy().items():
             value: Any = data.value
-            if self._counts(data) or counts_its_keys(value, length):
+            if self._counts(data) or (len(value) > length and counts_its_keys(value)):
                 try:
                     changes: list[Change] = list(self._watches[key].difference().changes)
                 except CannotPutBack:
@@ -90,30 +86,34 @@ class OutsideWatch:
                     yield data.label, changes
 
     def _of_classes(self) -> Iterator[tuple[str, list[Change]]]:
-        for change in filter(None, map(ClassChange.since, self._classes)):
+        for before in self._classes:
+            if (change := before.since()) is None:
+                continue
             cls = change.target
-            cells = cells_of(methods_of(cls))
+            observed = [
+                Observed([cls.__name__, name], before.attributes.get(name)) for name in change.attributes
+            ]
+            judgements = judge(observed, [[Program(tuple(cells_of(methods_of(cls))))]] * len(observed))
             has_objects = not is_plain_data(change.attributes)
             for name in change.removed:
                 yield f"{cls.__name__}.{name}", [ClassChange(cls, {}, [name])]
-            for name, value in change.attributes.items():
-                is_cache = CACHE_NAME.search(name) or is_loaded(writes_of(cells, name), change.attributes)
-                if name in self._written or not (is_cache and has_objects):
+            for (name, value), judgement in zip(change.attributes.items(), judgements, strict=True):
+                if name in self._written or not (judgement.verdict.is_fill and has_objects):
                     yield f"{cls.__name__}.{name}", [_assignment(cls, name, value)]
 
     def _of_modules(self) -> Iterator[tuple[str, list[Change]]]:
         changes = changes_since(self._modules)
         # A result may look like a cache, so plain data comes back. But no flag must arrive without its model.
-        has_model = not all(_is_plain(change) for change in changes if change.is_loading)
+        has_model = not all(_is_plain(change) for change in changes if change.verdict in _LOADS)
         staying = {
             change.edit
             for change in changes
-            if change.is_cache and change.place.names[-1] not in self._written
-            if (has_model if change.is_loading else not _is_plain(change))
+            if change.verdict.is_fill and change.place.names[-1] not in self._written
+            if (has_model if change.verdict in _LOADS else not _is_plain(change))
         }
         containers = set()
-        for node, place, edit, _is_cache, is_collected, _is_loading in changes:
-            if is_collected:  # its loss is an error, also under a private name
+        for node, place, edit, verdict, _is_read in changes:
+            if verdict is Verdict.WRITE:  # its loss is an error, also under a private name
                 self._written.add(place.names[-1])
             if edit in staying or (node in containers and not isinstance(edit, AttributeEdit)):
                 continue

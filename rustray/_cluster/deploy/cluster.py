@@ -17,7 +17,7 @@ from rustray._base.model.launches import LABEL
 from rustray._base.model.option_checks import time_span
 from rustray._base.text import counted, launch_lines, short_duration
 from rustray._base.text.table import html_table
-from rustray._base.wire.messages.queries import ListActors, ListJobs, ListLaunches
+from rustray._base.wire.messages.queries import DismissNodes, ListActors, ListJobs, ListLaunches
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.local_health import local_health, restartable
@@ -197,11 +197,15 @@ class Cluster:
             self._check_running()
             self._check_heads()
             running = self._own_nodes()
+            dead = [node.name for node in self._members() if node.role == "node" and not node.is_running]
             if nodes > len(running):
                 add_nodes(self._group, nodes - len(running))
             elif nodes < len(running):
                 processes.end_processes(self._leaving_nodes(nodes), signal.SIGUSR1, DRAIN_TIMEOUT_S)
             registry.remove_killed(self._members(), "node")  # killed nodes no longer count as missing
+            if dead and nodes < len(running) + len(dead):  # otherwise each of them has a successor
+                with suppress(RustRayError), self.contact() as contact:  # a broken cluster can also shrink
+                    contact.query_within(LAUNCHES_TIMEOUT_S, DismissNodes(dead))
         return self
 
     def _own_nodes(self) -> list[Process]:

@@ -89,6 +89,7 @@ class Process(NamedTuple):
     epoch: int = 0  # the number of a head's latest leadership
     waits: str = ""  # why a head cannot vote yet, or why a gateway waits for ssh
     joined: bool = False  # whether a node is connected to the leader
+    is_stopping: bool = False  # whether a node is ending on request
     alone: bool = False  # whether an embedded server has lost its driver
     end: str = ""  # why the process has ended
 

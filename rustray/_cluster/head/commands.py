@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Concatenate, NamedTuple
 
 from rustray._base.model.ids import NO_CLIENT, NO_NODE, ClientNumber, JobNumber, NodeNumber
+from rustray._base.model.rows import NODE_LEFT
 from rustray._base.wire.messages.specs import JobOptions
 from rustray._cluster.head import state_records
 from rustray._cluster.head.state_records import (
@@ -179,6 +180,15 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
     _mark_finished(state.nodes, state.removed_nodes, node, REMOVED_NODES_KEPT)
     state.on_node_removed(record.number)
     return result
+
+
+@command(upkeep=1 / 4)
+def dismiss_nodes(state: ClusterState, nodes: Sequence[str]) -> Result:
+    """Let these removed nodes count as nodes that have left."""
+    for name in nodes:
+        if (record := state.nodes.get(name)) is not None and record.removed is not None:
+            record.cause = NODE_LEFT
+    return {}
 
 
 def _member_node(state: ClusterState, name: str) -> NodeRecord:

@@ -130,7 +130,7 @@ class Head:
 
         self.idle_stop = IdleStop(shared, idle_s)
         self.queries.handlers.add_readers({GetIdleState: self.idle_stop.state})
-        self.queries.handlers.add(self.idle_stop.on_limit)
+        self.queries.handlers.add(self.idle_stop.on_limit, members.on_dismiss)
 
         on = self.handlers.on
         on(node_head.EndJob, lambda message, _node: jobs.end(message.job))

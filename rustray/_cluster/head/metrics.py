@@ -225,6 +225,7 @@ class NodeMetrics(HeadPart):
         history.become_leader(epoch)
         self.samples = history.samples
         self.functions = history.functions
+        self._counted = history.counted
         self.events = history.events
         self.runs = history.runs
         self.errors = history.errors
@@ -265,6 +266,10 @@ class NodeMetrics(HeadPart):
         return self._wall() - self._received.get(node, self._started)
 
     def on_task_report(self, report: TaskReport, node: str) -> None:
+        if report.is_repeat and report.number <= self._counted.get(node, 0):
+            return
+        self._counted.pop(node, None)
+        self._counted[node] = report.number
         now = self._wall()
         self.functions.ran(report.ran, now)
         self.functions.owned(node, report.owned, now)
@@ -283,6 +288,8 @@ ALL_SAMPLES_EVERY = 30
 """Every 30th message contains all samples, the usage history and all functions, for heads that have just started."""
 NODES_SENT = 200
 """Maximum number of nodes whose samples the other heads receive."""
+NODES_COUNTED = 5_000
+"""Maximum number of present and earlier nodes in `History.counted`."""
 MAX_MESSAGE_BYTES = 768 << 10
 """Maximum size of a message to the other heads. Larger messages are not sent."""
 EPOCH_SHIFT = 32
@@ -302,6 +309,7 @@ class HistoryChanges(Message):
     usage: Buckets | None
     cluster_events: list[ClusterEvent] | None  # all of them, or None if they have not changed
     heads_up: dict[str, bool]
+    counted: dict[str, int]
 
 
 class MissedEvents(Message):
@@ -313,12 +321,15 @@ class MissedEvents(Message):
 class History:
     """The metrics that every head has, so that the plots and counters continue when another head becomes the leader.
 
-    The leader sends the changes to the other heads once a second. A failed leader loses the latest changes.
+    The leader sends the changes to the other heads once a second. A failed leader loses the latest changes, but the
+    nodes repeat their counters. `counted` has the number of the last report of each node that `functions` includes.
     """
 
     def __init__(self) -> None:
         self.samples = RecentSamples()
         self.functions = Functions()
+        self.counted: dict[str, int] = {}  # the latest report comes last
+        self._sent_counted: dict[str, int] = {}
         self.events = TaskEvents()
         self.runs = RunLog()
         self.errors = ErrorLog()
@@ -371,9 +382,18 @@ class History:
             usage=self.samples.history.buckets() if everything else None,
             cluster_events=cluster_events if sends_events else None,
             heads_up=self._heads_up,
+            counted=self._take_counted(everything),
         )
         packed = encode([changes])
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
+
+    def _take_counted(self, everything: bool) -> dict[str, int]:
+        for node in list(self.counted)[:-NODES_COUNTED]:
+            del self.counted[node]
+        sent, self._sent_counted = self._sent_counted, self.counted.copy()
+        return {
+            node: number for node, number in self.counted.items() if everything or number != sent.get(node)
+        }
 
     def missed_events(self) -> bytes:
         """Return the message for a leader that lacks the earlier events, or b""."""
@@ -409,6 +429,7 @@ class History:
                 self.cluster_events.extend(changes.cluster_events)
                 self._missed = self._add_missed(own)
             self.functions.apply(changes.functions)
+            self.counted |= changes.counted
             self.events.add(changes.events)
             self.runs.add(changes.runs)
             self.errors.apply(changes.errors)

@@ -30,12 +30,13 @@ from rustray._base.wire.messages.node_head import (
     Unreachable,
     WorkersDelayed,
 )
+from rustray._base.wire.messages.queries import DismissNodes
 from rustray._base.wire.messages.specs import NodeSpec
 from rustray._base.wire.security import split_address
 from rustray._cluster.head import commands
 from rustray._cluster.head.actor_starts import ActorStarts
 from rustray._cluster.head.actors import ActorRegistry
-from rustray._cluster.head.commits import ConnectedNode, HeadPart, Send, Shared
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Send, Shared
 from rustray._cluster.head.jobs import Jobs
 from rustray._cluster.head.leases import Leases
 from rustray._cluster.head.metrics import NodeMetrics
@@ -309,6 +310,12 @@ class NodeMembership(HeadPart):
         self._metrics.forget(name)
         self._nodes.to_all(self.describe(node))
         self._stop_expecting(name)
+
+    def on_dismiss(self, query: DismissNodes, answer: Responder) -> None:
+        for name in query.names:  # this head may not have noticed their death yet
+            self._disconnect(name, NODE_LEFT)
+            self.on_node_lost(name, NODE_LEFT)
+        self._commits.submit(commands.dismiss_nodes(query.names), lambda _result: answer(None))
 
     def on_node_lost(self, name: str, cause: str, silent_s: float = 0.0) -> None:
         """A node has died or left, `silent_s` seconds ago. Remove it with its leases, clients, jobs and actors."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import deque
 from collections.abc import Mapping
 
 from rustray._base.metrics.functions import OwnerMetrics, Ran
@@ -18,6 +19,8 @@ STOPPED = (ExitKind.CANCELLED, ExitKind.OWNER_ENDED, ExitKind.JOB_ENDED, ExitKin
 """Kinds of worker terminations that are not failures."""
 HELD = 5_000
 """Maximum number of rows that are kept while no head answers. The oldest rows are dropped first."""
+REPEATED_S = 30.0
+"""The counters of this time are sent again to each leader. A failed leader may not have passed them on."""
 
 
 class MetricsCollector:
@@ -38,6 +41,8 @@ class MetricsCollector:
         self._changed = False
         self._events: list[FinishedTask] = []
         self._skipped = 0
+        self._number = 0
+        self._recent: deque[tuple[float, TaskReport]] = deque()  # each with its monotonic time
 
     def on_watched(self) -> None:
         self.watched_until = time.monotonic() + WATCHED_S
@@ -145,6 +150,9 @@ class MetricsCollector:
 
         Each message contains all waiting and running tasks, because a new head may receive it.
         """
+        now = time.monotonic()
+        while self._recent and self._recent[0][0] < now - REPEATED_S:
+            self._recent.popleft()
         running = sorted(
             row for client in {*self._running, *self._started} for row in self.running_on(client)
         )
@@ -153,10 +161,19 @@ class MetricsCollector:
         owned = self._owned + [row for rows in self._present.values() for row in rows]
         events = notable(self._events)
         skipped = self._skipped + len(self._events) - len(events)
-        message = TaskReport(self._ran, owned, events, skipped, running[:BUDGET])
+        self._number += 1
+        message = TaskReport(self._ran, owned, events, skipped, running[:BUDGET], self._number)
+        if self._ran or self._owned:
+            self._recent.append(
+                (now, TaskReport(self._ran, self._owned, [], 0, [], self._number, is_repeat=True))
+            )
         self._ran = []
         self._owned = []
         self._events = []
         self._skipped = 0
         self._changed = False
         return message
+
+    def repeats(self) -> list[TaskReport]:
+        """Return the messages for a leader that this node has just joined. It skips those that are counted already."""
+        return [report for _time, report in self._recent]

@@ -196,6 +196,8 @@ class NodeProcess(Daemon[NodeSettings]):
             agent.on_node_up(node)
         if self._accepts_no_tasks:
             self._link.send(Draining())
+        for report in agent.task_metrics.repeats():
+            self._link.send(report)
         agent.outage.on_found()
         agent.actors.request_again()
         agent.named_objects.on_joined()
@@ -367,7 +369,9 @@ class NodeProcess(Daemon[NodeSettings]):
 
     async def end(self) -> None:
         if self._link is not None:
-            self.update_registry(joined=False)  # its drivers can then tell a stop from a crash
+            self.update_registry(
+                joined=False, is_stopping=True
+            )  # its drivers can then tell a stop from a crash
             if self._host.agent is not None:
                 if (metrics := self._host.agent.task_metrics.take()) is not None:
                     self._link.send(metrics)

@@ -4,9 +4,11 @@ Start with `observer`.
 
 - In a worker: `events` go to the `element_files` of the running element. The `observer` reports their `stamps`.
   `holders` finds the files that stay in memory, and `loading` has the files of `per_worker`.
+  `hidden_reads` finds the inputs of compiled code that other files name.
   `imported` has the local modules of the worker. `unfinished` protects a loop from files that are not closed.
+  Only a loop has `streams` for the written bytes, `folder_uses` for listings, and `call_sites`.
 - In the owner: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
-  `listings`. `verdicts` later compares all of them with the present state.
+  `listings`. `verdicts` later compares all of them with the present state. `rows` sorts what a loop has appended.
 
 **Why each map observes files, even without the cache.** A saved value is outdated if a file that its element has read
 has changed. Users add `resume=True` only after a failure, often after they have repaired a data file. By then, the

@@ -31,8 +31,9 @@ def is_disposable(path: str) -> bool:
 
 def lost_rows(stamps: Stamps, present: Stamps) -> str:
     """Return which appended file in an element's `stamps` has lost rows, as a part of a sentence, or ""."""
-    for entry, before in stamps.items():
+    for entry, stamp in stamps.items():
         use, path = entry
+        before = stamp.partition(b" ")[0]  # the rest is for `rows`
         if use is not Use.APPENDED or before == NO_ROWS or entry not in present:
             continue
         subject = f"{path}, to which the code has appended,"

@@ -15,11 +15,14 @@ import posix
 import re
 import stat
 import time
+from collections import Counter
 from collections.abc import Collection, Mapping
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray._fingerprints.files.appended import NO_ROWS, is_disposable
+from rustray._fingerprints.files.call_sites import Branch
+from rustray._fingerprints.files.folder_uses import FolderUses, Listings
 from rustray._fingerprints.files.names import is_pattern
 from rustray._fingerprints.files.stamps import (
     FINE_TICK_S,
@@ -35,13 +38,15 @@ from rustray._fingerprints.files.stamps import (
     Use,
     parent,
 )
+from rustray._fingerprints.files.streams import APPENDS, Streams
 from rustray._integrations.sqlite import Table
 
 _OF_TOOL = re.compile(
-    r"(^|/)(\.\w|__pycache__/|joblib/|Library/Caches/|torchinductor_|(models|datasets)--"
+    r"(^|/)(\.[\w.-]*cache|\.(git|dvc)/|__pycache__/|joblib/|Library/Caches/|torchinductor_|(models|datasets)--"
     r"|wandb/(debug[\w-]*\.log|latest-run)$)|\.lock$"
 )
-"""Matches hidden files, the caches of libraries, locks, and the links of W&B to its newest run."""
+"""Matches the caches of libraries, locks, and the links of W&B to its newest run."""
+_HIDDEN = re.compile(r"(^|/)\.\w")
 _COMPARED_BYTES = 25 << 20
 _BY_CONTENT = Paths("/", is_copy=True, is_remote=True)
 """Its stamp of a small file is a hash, which it computes once for each version."""
@@ -49,7 +54,18 @@ _BY_CONTENT = Paths("/", is_copy=True, is_remote=True)
 
 def is_of_user(path: str) -> bool:
     """Return whether the checks of a run cover a file. Tools expect several processes in their own folders."""
-    return not _OF_TOOL.search(path)
+    return not (is_hidden(path) or _OF_TOOL.search(path))
+
+
+def is_hidden(path: str) -> bool:
+    return _HIDDEN.search(path) is not None
+
+
+def _may_be_scratch(path: str, whole: str) -> bool:
+    """Return whether a hidden file may be the user's. The hidden folders in the home folder belong to libraries."""
+    inside_home = whole.removeprefix(os.path.join(os.environ.get("HOME", "~"), ""))
+    is_of_library = inside_home.startswith(".") and "/" in inside_home
+    return not (_OF_TOOL.search(path) or (is_of_library and path in (whole, inside_home)))
 
 
 def short_path(given: str | os.PathLike[str]) -> str:
@@ -72,8 +88,10 @@ def is_among(path: str, places: Collection[str]) -> bool:
 
 
 def has_written_file(stamps: Stamps) -> bool:
+    """Return whether an element has written a file that may mark its input as done. A log does not."""
     return any(
-        use in WRITES and stamp != FOLDER and is_of_user(path) for (use, path), stamp in stamps.items()
+        use in WRITES and stamp != FOLDER and is_of_user(path) and not path.endswith(".log")
+        for (use, path), stamp in stamps.items()
     )
 
 
@@ -89,6 +107,8 @@ class Write(Enum):
     """It has read a new version. Its program or compiled code has written some file, so probably this one."""
     APPENDED = auto()
     """It has only appended. A program may have done so too, and so may compiled code under a lock."""
+    JOURNALED = auto()
+    """It has read the file and appended to it, under the file's own lock. That is a database, such as Optuna's."""
     EDITED = auto()
     """It has written the file after it had read it. Compiled code may have read any file that it writes."""
     EMPTIED = auto()
@@ -106,14 +126,29 @@ class FileWrites(NamedTuple):
         For each path, the kind of the write, and the stamp of the version that the element has seen before it, if any.
     tables
         The tables of SQLite that it has written, and whether it has dropped them.
+    hidden_reads
+        The hidden ones among the files whose content it has also used.
+    signatures
+        In a loop, the `Streams.signature` of each file that it has written blindly.
+    branches
+        In a loop, what the user's code does if a tested file is missing, by its path.
+    folders
+        In a loop, its listings of folders, and the entries that it has changed.
     """
 
     files: dict[str, tuple[Write, bytes | None]]
     tables: Mapping[Table, bool] = {}
+    hidden_reads: Collection[str] = ()
+    signatures: Mapping[str, bytes] = {}
+    branches: Mapping[str, Branch] = {}
+    folders: FolderUses = FolderUses()
 
     @property
     def adds_rows(self) -> bool:
-        return bool(self.tables) or any(write is Write.APPENDED for write, _seen in self.files.values())
+        files = self.files.items()
+        return bool(self.tables) or any(
+            write is Write.APPENDED and is_of_user(path) for path, (write, _) in files
+        )
 
 
 class ElementFiles:
@@ -123,13 +158,17 @@ class ElementFiles:
 
     Attributes
     ----------
+    listings
+        Only an iteration of a plain loop has them.
     created
         The written paths that did not exist before.
     read_bytes
         The size of the files that Python has opened for reading.
+    has_other_reader
+        Whether it has started a program or a process that may read any file. A query such as `lscpu` does not.
     """
 
-    def __init__(self, paths: Paths, since: float, began: float) -> None:
+    def __init__(self, paths: Paths, since: float, began: float, *, is_of_loop: bool = False) -> None:
         self._paths = paths
         self._began = began
         self._since = since
@@ -149,8 +188,17 @@ class ElementFiles:
         self._of_rivals: dict[str, bytes] = {}  # the first content that was found in a file that was missing
         self._shared: set[str] = set()
         self._tables: dict[Table, bool] = {}
+        self._renamed: set[str] = set()
+        self._writes: Counter[str] = Counter()  # how often each path was opened, or written in another way
+        self._streams: dict[str, Streams] = {}
+        self._handed_on: set[str] = (
+            set()
+        )  # compiled code has got the path, and Python has not opened it since
+        self._branches: dict[str, Branch] = {}
+        self.listings = Listings() if is_of_loop else None
         self.created: set[str] = set()
         self.read_bytes = 0
+        self.has_other_reader = False
 
     @property
     def has_program(self) -> bool:
@@ -174,6 +222,15 @@ class ElementFiles:
         if use in WRITES:
             self._add_output(use, path)
             return {}
+        if self.listings is not None and use in (Use.READ, Use.PASSED):
+            if use is Use.PASSED:
+                self._handed_on.add(path)
+            if (
+                self.listings.cover(path)
+                and self._size(path)
+                and (use is Use.READ or path not in self._outputs)
+            ):
+                self.listings.note_input(path)
         if use is Use.PASSED and is_pattern(path):
             use = Use.TREE
         entry = use, path
@@ -222,6 +279,8 @@ class ElementFiles:
         return stamp.value
 
     def _add_output(self, use: Use, path: str) -> None:
+        self._writes[path] += 1
+        self._handed_on.discard(path)
         if not posix.access(self._paths.whole(path), os.F_OK):
             self.created.add(path)
         self._note_rival(path)
@@ -231,6 +290,34 @@ class ElementFiles:
             self._outputs[path] = use
         if use is Use.APPENDED:
             self._sizes_of_logs.setdefault(path, self._size(path))
+
+    def follow(self, name: str, stream: Any) -> None:
+        """Record the bytes of a stream that `open` has just returned for writing."""
+        path = self._paths.short(name)
+        if (
+            path in self._outputs
+            and is_of_user(path)
+            and not (path.endswith(".log") or path in self._of_log_handlers)
+        ):
+            self._streams.setdefault(path, Streams(self._paths.whole(path))).follow(stream)
+
+    def _signature(self, path: str) -> bytes | None:
+        """Return the `Streams.signature` of a file, if the element has written all of it blindly."""
+        streams = self._streams.get(path)
+        if streams is None or streams.count != self._writes[path] or self.has_program:
+            return None
+        if (
+            path in self._handed_on
+            or path in self._read_back
+            or path in self._removed
+            or (Use.READ, path) in self._inputs
+        ):
+            return None
+        signature = streams.signature()
+        return None if signature == APPENDS and (Use.STAT, path) in self._inputs else signature
+
+    def add_branch(self, name: str, branch: Branch) -> None:
+        self._branches.setdefault(self._paths.short(name), branch)
 
     def mark_as_log(self, name: str) -> None:
         """Record that the lines which are appended to this file are not results."""
@@ -262,28 +349,50 @@ class ElementFiles:
         return table
 
     def writes(self, stamps: Stamps, has_unseen_writes: bool) -> FileWrites | None:
-        """Return None if the finished element has only read files."""
+        """Return None if the finished element has only read files by their names."""
         # Only the stamps have the writes of compiled code. But they lack the files that were removed again.
         left = {path: stamp for (use, path), stamp in stamps.items() if use in WRITES}
         reused = (
             self._used_after_change.difference(self._truncated, self._updated) if has_unseen_writes else ()
         )
         files = {}
+        hidden_reads = []
         for path in {*left, *self._outputs.copy(), *reused} - self._of_log_handlers - self._shared:
             is_read = path in self._read_back or (Use.READ, path) in self._inputs
             is_log = path.endswith(".log") and not is_read
-            if not is_of_user(path) or is_log or left.get(path) in (FOLDER, IGNORED):
+            if is_log or left.get(path) in (FOLDER, IGNORED):
                 continue
+            if not is_of_user(path):
+                if not _may_be_scratch(path, self._paths.whole(path)):
+                    continue
+                if (is_read and path not in self._renamed) or path in reused:
+                    hidden_reads.append(path)
             if path not in left or is_read or self._size(path):
                 files[path] = self._write_of(path, is_changed=path in left, is_reused=path in reused)
             elif not self._was_missing(path):  # another worker may have begun the same download
                 files[path] = Write.EMPTIED, None
-        return FileWrites(files, self._tables.copy()) if files or self._tables else None
+        writes = FileWrites(files, self._tables.copy(), hidden_reads)
+        if self.listings is not None:
+            writes = writes._replace(
+                signatures={path: signature for path in files if (signature := self._signature(path))},
+                branches=self._branches.copy(),
+                folders=self._folder_uses(self.listings, left),
+            )
+        return writes if files or writes.tables or writes.branches or any(writes.folders) else None
+
+    def _folder_uses(self, listings: Listings, left: Collection[str]) -> FolderUses:
+        by_others = {path for path in left if self._inputs.get((Use.PASSED, path)) == MISSING}
+        changed = (self.created | self._removed | by_others) - self._of_log_handlers
+        entries = [path for path in changed if is_of_user(path) and not path.endswith(".log")]
+        return listings.uses(
+            entries, temporary=[path for path in entries if path in self.created and path not in left]
+        )
 
     def _write_of(self, path: str, *, is_changed: bool, is_reused: bool) -> tuple[Write, bytes | None]:
         is_by_python = path in self._outputs
         if path in self._appended and path not in self._truncated:
-            return Write.APPENDED, None
+            is_journal = f"{path}.lock" in self._outputs and (Use.READ, path) in self._inputs
+            return Write.JOURNALED if is_journal else Write.APPENDED, None
         if self._was_missing(path) and path not in self._removed:
             return Write.FILLED if self._is_fill(path) else Write.EDITED, MISSING
         if not is_by_python and f"{path}.lock" in self._outputs:
@@ -331,6 +440,7 @@ class ElementFiles:
     def rename(self, source: str, target: str) -> None:
         """Record a rename. Programs often write a temporary file or folder, and then give it its final name."""
         self._note_reuse(self._paths.short(source))
+        self._renamed.add(self._paths.short(source))
         self.remove(source)
         self.add(Use.WRITTEN, target)
         if os.path.isdir(source):
@@ -354,6 +464,23 @@ class ElementFiles:
     def outputs(self) -> list[str]:
         """Return the absolute paths that Python has opened for writing."""
         return list(map(self._paths.whole, self._outputs.copy()))
+
+    def inputs(self) -> set[str]:
+        """Return the paths that Python has opened for reading, or has given to compiled code.
+
+        The caller may open them. So no database is among them, whose locks this process would lose with the closing.
+        """
+        return {path for use, path in self._inputs.copy() if use in (Use.READ, Use.PASSED)} - self._shared
+
+    def passed_bytes(self) -> int:
+        """Return the size of the files that compiled code has got, and that Python has not opened."""
+        inputs = self._inputs.copy()
+        passed = {path for use, path in inputs if use is Use.PASSED and (Use.READ, path) not in inputs}
+        return sum(map(self._size, passed - self._outputs.keys()))
+
+    def paths(self) -> set[str]:
+        """Return all paths that the element has used."""
+        return {*(path for _use, path in self._inputs.copy()), *self._outputs.copy()}
 
     def written_bytes(self) -> int:
         """Return the size of the files that Python has opened for writing them anew."""
@@ -416,6 +543,8 @@ class ElementFiles:
                 stamps[Use.UPDATED, path] = after
             elif use is Use.APPENDED:
                 stamps[use, path] = self._stamp_appended(path)
+                if self._signature(path) == APPENDS:
+                    stamps[use, path] = self._streams[path].rows().added_to(stamps[use, path])
             elif after != MISSING:
                 stamps[use, path] = after
             if after == FOLDER and (Use.PASSED, path) in inputs:

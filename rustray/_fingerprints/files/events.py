@@ -23,11 +23,13 @@ from typing import TYPE_CHECKING, Any
 
 from rustray._base import patches
 from rustray._base.system.files import is_virtual
+from rustray._fingerprints.files import call_sites
 from rustray._fingerprints.files.appended import is_log_handler
 from rustray._fingerprints.files.names import words
 from rustray._fingerprints.files.stamps import MATCHING, Use
 from rustray._integrations import import_reads, sqlite
 from rustray._integrations.file_events import report_file_events
+from rustray._integrations.opened_files import report_opened_files
 
 if TYPE_CHECKING:
     from rustray._fingerprints.files.observer import Observation
@@ -42,10 +44,17 @@ _USES = {
     "os.stat": Use.STAT,
 }
 _PROGRAMS = frozenset({"os.fork", "os.forkpty", "os.system", "os.posix_spawn", "subprocess.Popen"})
+_QUERIES = frozenset(
+    {"fc-list", "getconf", "hostname", "ldconfig", "lscpu", "nproc", "nvidia-smi", "sysctl", "uname"}
+)
+"""These programs only describe the machine, as /proc does. scikit-learn runs `lscpu` in its first fit."""
+_STARTERS = frozenset({"multiprocessing.popen_forkserver", "multiprocessing.popen_spawn_posix"})
+"""These modules start the processes of `multiprocessing`, without one of the events of `_PROGRAMS`."""
 _EVENTS = frozenset(
     {
         *_USES,
         *_PROGRAMS,
+        "_posixsubprocess.fork_exec",
         "mmap.__new__",
         "open",
         "os.link",
@@ -57,6 +66,9 @@ _EVENTS = frozenset(
     }
 )
 _STANDARD = os.path.dirname(os.__file__) + os.sep
+_OWN = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep
+_TESTS = frozenset({"exists", "isfile"})
+"""The functions of `os.path` that only test a file. Those of `pathlib` call them."""
 _IMPORT_SYSTEM = importlib.__import__.__globals__
 _READERS_OF_CODE = frozenset({"inspect", "traceback", "warnings", "_py_warnings", "zipimport"})
 _CALLERS_OF_USER_CODE = (
@@ -139,6 +151,19 @@ def observe_tables() -> None:
     sqlite.report_writes(_on_table)
 
 
+@patches.once
+def observe_streams() -> None:
+    """Also follow the bytes that the iterations of loops write."""
+    report_opened_files(_on_stream)
+
+
+def _on_stream(stream: Any) -> None:
+    observation = current_observation()
+    if observation is not None and observation.is_of_loop and not isinstance(stream.name, int):
+        with contextlib.suppress(OSError):  # the working directory is gone, so the file has no record either
+            observation.files().follow(_absolute(stream.name), stream)
+
+
 def _on_table(table: sqlite.Table, is_dropped: bool) -> None:
     for observation in observations():
         if added := observation.files().add_table(table, is_dropped):
@@ -149,9 +174,12 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
     global connections
     if not _running:
         return
-    if event == "socket.connect":
-        if isinstance(args[1], tuple):  # a Unix socket has a path instead
+    if event in ("socket.connect", "_posixsubprocess.fork_exec"):
+        if event == "socket.connect" and isinstance(args[1], tuple):  # a Unix socket has a path instead
             connections += 1
+        elif _starts_process(caller) and not _is_machinery(event, caller):
+            for observation in observations():
+                observation.files().has_other_reader = True
         return
     if (
         event == "open"
@@ -169,7 +197,8 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
             use, name = _opened(_string(args[0]), flags=args[2])
             _record(use, _absolute(name), caller, flags=args[2])
         elif event == "os.stat":
-            _record(Use.STAT, _absolute(args[0] or "."), caller)
+            _record(Use.STAT, path := _absolute(args[0] or "."), caller)
+            _record_branch(path, caller)
         else:
             _record_event(event, args, caller)
     except OSError, TypeError, ValueError:
@@ -188,6 +217,39 @@ def _record(use: Use, path: str, caller: FrameType | None, *, flags: int | None 
             observation.check_unfinished(use, path, is_opened=flags is not None)
 
 
+def _loop_and_user(caller: FrameType | None) -> tuple[Observation, FrameType] | None:
+    """Return the running iteration, and the frame of the user's code, if that has called the standard library."""
+    observation = current_observation()
+    if observation is None or not observation.is_of_loop:
+        return None
+    while (
+        caller is not None
+        and str(caller.f_globals.get("__name__")).partition(".")[0] in sys.stdlib_module_names
+    ):
+        caller = caller.f_back
+    if caller is None or _is_library(caller.f_code.co_filename) or caller.f_code.co_filename.startswith(_OWN):
+        return None
+    return observation, caller
+
+
+def _record_branch(path: str, caller: FrameType | None) -> None:
+    if caller is not None and caller.f_code.co_name in _TESTS and (running := _loop_and_user(caller)):
+        observation, frame = running
+        if branch := call_sites.branch_if_missing(frame):
+            observation.files().add_branch(path, branch)
+
+
+def _record_listing(path: str, caller: FrameType | None) -> None:
+    if running := _loop_and_user(caller):
+        observation, frame = running
+        listings = observation.files().listings
+        if listings is not None and not call_sites.only_tests_membership(frame):
+            folder, separator, expression = path.partition(MATCHING)
+            listings.add(
+                call_sites.site_of(frame), observation.observer.paths.short(folder) + separator + expression
+            )
+
+
 def _record_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
     uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
     if event == "os.scandir" and (expression := _glob_expression(caller)):
@@ -195,6 +257,7 @@ def _record_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -
     for observation in observations():
         if event in _PROGRAMS:
             observation.files().start_program()
+            observation.files().has_other_reader |= not _is_query(event, args)
         elif event == "mmap.__new__":
             observation.files().mark_as_mapped(args[0])
         elif event == "sqlite3.connect" and uses:
@@ -205,10 +268,27 @@ def _record_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -
             observation.files().remove(_absolute(args[0]))
     for use, path in uses:
         _record(use, path, caller)
+        if use in (Use.LISTED, Use.MATCHED):
+            _record_listing(path, caller)
         # The entries give sizes and times without an event. Libraries usually need only the names.
         if event == "os.scandir" and caller and not _is_library(caller.f_code.co_filename):
             for name in posix.listdir(path):
                 _record(Use.STAT, f"{path}/{name}", caller)
+
+
+def _is_query(event: str, args: tuple[Any, ...]) -> bool:
+    return event in ("os.posix_spawn", "subprocess.Popen") and os.path.basename(_string(args[0])) in _QUERIES
+
+
+def _starts_process(frame: FrameType | None) -> bool:
+    """Return whether `multiprocessing` starts a process for the user, and not only its resource tracker."""
+    while frame is not None and (module := str(frame.f_globals.get("__name__"))).startswith(
+        "multiprocessing."
+    ):
+        if module in _STARTERS:
+            return True
+        frame = frame.f_back
+    return False
 
 
 def _uses(event: str, args: tuple[Any, ...]) -> Iterator[tuple[Use, Any]]:

@@ -50,6 +50,7 @@ def observing_import(module: ModuleType) -> Iterator[None]:
         for files in batch.elements.values():
             for observation in observations() if files.has_program else ():
                 observation.files().start_program()
+                observation.files().has_other_reader |= files.has_other_reader
             for (use, path), stamp in files.stamps(has_unseen_writes=False).items():
                 if use in (Use.READ, Use.PASSED) and stamp not in (MISSING, FOLDER):
                     _reads[module][use, observer.paths.whole(path)] = stamp

@@ -30,6 +30,7 @@ class LoadedValue[T]:
         with batch.element(lambda: 0):
             self.value = interrupts.call_interruptibly(load)
         report = batch.report([0])
+        self._has_program = report.unseen_reads.has_program
         stamps = {}
         if report.own:
             stamps = _as_inputs(report.own[0], created=batch.elements[0].created)
@@ -60,6 +61,7 @@ class LoadedValue[T]:
     def use(self) -> None:
         """Let the files count for the map, or for the other loading, that has asked for the value."""
         for observation in observations():
+            observation.observer.has_program |= self._has_program
             observation.observer.watch(self._holder, self._evidence.stamps)
 
     def release(self) -> None:

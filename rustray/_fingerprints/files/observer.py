@@ -28,14 +28,13 @@ from rustray._client.reactor import THREAD_NAME
 from rustray._fingerprints.files import events
 from rustray._fingerprints.files.appended import is_log_handler
 from rustray._fingerprints.files.element_files import ElementFiles, FileWrites, is_of_user
+from rustray._fingerprints.files.hidden_reads import named_files
 from rustray._fingerprints.files.holders import Holder, Memo
 from rustray._fingerprints.files.stamps import FINE_TICK_S, FOLDER, UNKNOWN, WRITES, Paths, Stamps, Use
 from rustray._fingerprints.files.unfinished import Folders, UnfinishedFiles
 
 QUICK_S = 0.05
 """A search for kept files that is faster than this follows each batch. Slower ones take at most 5 % of the time."""
-PROGRAM_BYTES = 1
-"""A program counts as this many unseen bytes, because its reads of data cannot be told from those of its own code."""
 _REPEATED = 200
 """A report repeats this many kept files from earlier reports, because the report of a task that is retried is lost."""
 _WRITE_SLACK = 64
@@ -82,6 +81,24 @@ class ImportedFiles(NamedTuple):
     data: Stamps
 
 
+class UnseenReads(NamedTuple):
+    """The signs that a batch has read files which Python has not opened.
+
+    Attributes
+    ----------
+    has_program
+        Whether this worker has started a program for the map. It may have kept the answer for later elements.
+    has_bytes
+        Whether the process has read clearly more bytes than Python's own files explain.
+    suspects
+        The files that other inputs name, and that fit the unexplained bytes: see `hidden_reads`.
+    """
+
+    has_program: bool = False
+    has_bytes: bool = False
+    suspects: Collection[str] = ()
+
+
 class FileReport(NamedTuple):
     """What the elements of a batch have done with files.
 
@@ -99,9 +116,8 @@ class FileReport(NamedTuple):
         The reasons why the values at some positions must not be saved.
     kept
         The files that the worker may have kept in memory for later elements.
-    unseen_bytes, has_unseen_writes
-        How many bytes the process has read, and whether it has written any, that the files from Python's `open` do not
-        explain. Then compiled code may have used other files. For a program, see `PROGRAM_BYTES`.
+    unseen_reads, has_unseen_writes
+        Whether compiled code or a program may have used other files than Python has opened.
     worker
         The identity of the thread that has run the elements.
     imported
@@ -116,11 +132,17 @@ class FileReport(NamedTuple):
     loaded: Stamps
     refused: dict[int, str]
     kept: KeptFiles | None = None
-    unseen_bytes: int = 0
+    unseen_reads: UnseenReads = UnseenReads()
     has_unseen_writes: bool = False
     worker: str = ""
     imported: ImportedFiles | None = None
     writes: Mapping[int, FileWrites] = {}
+
+    @property
+    def has_writes(self) -> bool:
+        has_tables = any(writes.tables for writes in self.writes.values())
+        has_files = any(use in WRITES for stamps in self.own.values() for use, _path in stamps)
+        return self.has_unseen_writes or has_tables or has_files
 
 
 class Observer:
@@ -138,10 +160,14 @@ class Observer:
         The files from which the worker has loaded variables and `per_worker` values.
     memos
         The memoised functions that the map uses, by their code.
+    has_program
+        See `UnseenReads`.
     """
 
     def __init__(self, *, is_copy: bool, waits: bool) -> None:
         self.paths = Paths(is_copy=is_copy)
+        self.is_cached = waits
+        self.has_program = False
         if waits:
             time.sleep(FINE_TICK_S)
         self.since = time.time()
@@ -165,6 +191,7 @@ class Observer:
         with batch.element(lambda: 0):
             yield
         if batch.elements:
+            self.has_program |= batch.elements[0].has_other_reader
             self.loaded = _inputs([batch.elements[0].stamps(has_unseen_writes=False)]) | self.loaded
 
     def watch(self, holder: Holder, loaded: Stamps) -> None:
@@ -252,7 +279,9 @@ class BatchFiles:
         self._overlaps = overlaps
         self.observer = observer
         self.elements: dict[int, ElementFiles] = {}
-        self.new_files = partial(ElementFiles, observer.paths, observer.since, time.time())
+        self.new_files = partial(
+            ElementFiles, observer.paths, observer.since, time.time(), is_of_loop=folders is not None
+        )
         self._id = os.urandom(8)
         self._refused: dict[int, str] = {}
         # The background thread is measured first here, and last in `_unseen`, so that none of its reads is missed.
@@ -306,7 +335,7 @@ class BatchFiles:
         if self.folders is not None and self.elements:
             self.folders.remove_empty()
         elements = self.elements.copy()
-        unseen_bytes, has_unseen_writes = self._unseen(set(elements.values()))
+        unseen_reads, has_unseen_writes = self._unseen(set(elements.values()))
         finished = {position: files for position, files in elements.items() if position in positions}
         stamps = {files: files.stamps(has_unseen_writes) for files in set(finished.values())}
         return FileReport(
@@ -316,7 +345,7 @@ class BatchFiles:
             loaded=self.observer.loaded,
             refused=self._refused.copy(),
             kept=self.observer.kept_files(_inputs(stamps.values()), has_changed),
-            unseen_bytes=unseen_bytes,
+            unseen_reads=unseen_reads,
             has_unseen_writes=has_unseen_writes,
             worker=self.observer.worker,
             imported=self.observer.imported(),
@@ -327,17 +356,19 @@ class BatchFiles:
             },
         )
 
-    def _unseen(self, elements: set[ElementFiles]) -> tuple[int, bool]:
-        """Return `FileReport.unseen_bytes` and `has_unseen_writes`.
+    def _unseen(self, elements: set[ElementFiles]) -> tuple[UnseenReads, bool]:
+        """Return `FileReport.unseen_reads` and `has_unseen_writes`.
 
         This compares the bytes that the system has counted for the process with the sizes of the observed files. Unseen
         reads can keep a value out of the cache. Unseen writes decide whether a changed file is an output.
         """
-        if any(files.has_program for files in elements):
-            return PROGRAM_BYTES, True
+        self.observer.has_program |= any(files.has_other_reader for files in elements)
+        reads = UnseenReads(self.observer.has_program)
+        if any(files.has_program for files in elements):  # the system adds its bytes to those of this process
+            return reads, True
         counters = io_counters()
         if counters is None or self._counters is None:
-            return 0, True
+            return reads, True
         written = counters.written - self._counters.written
         if written > _WRITE_SLACK:
             written -= sum(files.written_bytes() for files in elements)
@@ -348,24 +379,38 @@ class BatchFiles:
                 growth |= Counter(files.growth_of_logs())
             written = max(0, written - growth.total())
         if self._overlaps:  # the bytes that were read may belong to other batches
-            return 0, abs(written) > _WRITE_SLACK
-        read = counters.read - self._counters.read - _READ_SLACK
-        if read > 0:
-            read -= _background_reads() - self._background_reads
+            return reads, abs(written) > _WRITE_SLACK
+        if not reads.has_program:
+            reads = self._unexplained(counters.read - self._counters.read, elements)
+        if 0 < written <= _WRITE_SLACK:
+            return reads, any(files.has_changed_file(most_bytes=written) for files in elements)
+        return reads, abs(written) > _WRITE_SLACK
+
+    def _unexplained(self, read: int, elements: set[ElementFiles]) -> UnseenReads:
+        """Return what compiled code may have read, if the process has `read` this many bytes during the batch."""
         # Inputs count twice, because a reader may go back.
-        read -= sum(files.read_bytes for files in elements)
+        slack = _READ_SLACK + sum(files.read_bytes for files in elements)
+        if len(sys.modules) != self._modules:
+            slack += _START_SLACK
+        texts = {path for files in elements for path in files.inputs()} if self.observer.is_cached else set()
+        least = 0 if texts else slack
+        if read > least:
+            read -= _background_reads() - self._background_reads
         for path, count in self.opened.copy().items():
-            if read > 0 and os.path.isfile(path):
+            if read > least and os.path.isfile(path):
                 with contextlib.suppress(OSError):
                     read -= count * _readable_bytes(path)
-        if len(sys.modules) != self._modules:
-            read -= _START_SLACK
+        if read <= least:
+            return UnseenReads()
+        has_bytes = read > slack
+        suspects = named_files(
+            self.observer.paths, texts, read - sum(map(ElementFiles.passed_bytes, elements))
+        )
+        suspects -= {path for files in elements for path in files.paths()}
         # Fonts and TLS connections are read too.
-        if read <= 0 or events.connections != self._connections or has_open_stream():
-            read = 0
-        if 0 < written <= _WRITE_SLACK:
-            return read, any(files.has_changed_file(most_bytes=written) for files in elements)
-        return read, abs(written) > _WRITE_SLACK
+        if not (has_bytes or suspects) or events.connections != self._connections or has_open_stream():
+            return UnseenReads()
+        return UnseenReads(has_bytes=has_bytes, suspects=suspects)
 
 
 def _background_reads() -> int:
@@ -395,6 +440,7 @@ class Observation:
         self._elements = batch.elements
         self._new_files = batch.new_files
         self._folders = batch.folders
+        self.is_of_loop = batch.folders is not None
         self._unfinished = batch.unfinished
         self._position = position
 

@@ -122,7 +122,9 @@ class RunFiles:
         self._possible_outputs = possible_outputs
         self._short = Paths(folder).short
         self._since = math.inf
+        self._has_program = False
         self._has_unseen_reads = False
+        self._suspects: set[str] = set()
         self._has_unseen_writes = False
         self._loaded: Stamps = {}
         self._imported = ImportedFiles(sources={}, data={})
@@ -134,7 +136,9 @@ class RunFiles:
     def add_report(self, report: FileReport) -> None:
         """Add the parts of a batch's report that concern all elements."""
         self._since = min(self._since, report.since)
-        self._has_unseen_reads |= report.unseen_bytes > 0
+        self._has_program |= report.unseen_reads.has_program
+        self._has_unseen_reads |= report.unseen_reads.has_program or report.unseen_reads.has_bytes
+        self._suspects.update(report.unseen_reads.suspects)
         self._has_unseen_writes |= report.has_unseen_writes
         _merge(self._loaded, report.loaded)
         if report.imported is not None:
@@ -441,9 +445,20 @@ class RunFiles:
                 listings[folder] = listing._replace(files=files)
         return dataclasses.replace(earlier, named=named, listings=listings, final=earlier.final | final)
 
+    def unwatched(self, manifest: Manifest) -> set[str]:
+        """Return the files that compiled code may have read, and whose change nothing would notice."""
+        return self._suspects - manifest.watched() if self._suspects else set()
+
     def _may_miss_files(self, manifest: Manifest) -> bool:
-        """Return whether there were unseen reads that no watched file explains. A note then suggests `depends_on`."""
-        if self._is_declared or not self._has_unseen_reads:
+        """Return whether there were unseen reads that no watched file explains. A note then suggests `depends_on`.
+
+        For the cache, nothing explains the reads of a program. Resume keeps its values, as the user has asked.
+        """
+        if self._is_declared:
+            return False
+        if self._is_cached and (self._has_program or self.unwatched(manifest)):
+            return True
+        if not self._has_unseen_reads:
             return False
         if None in self._surveys.values():
             return True

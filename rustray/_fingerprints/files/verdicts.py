@@ -115,7 +115,7 @@ class Manifest:
     sources
         The local modules that workers have imported, and that the fingerprint does not cover. They are code.
     may_miss_files
-        Whether compiled code or a program has read something, and no watched file can explain it.
+        Whether a program has run, or compiled code has read something that no watched file can explain.
     inputs
         The paths that a message suggests for `depends_on`. They do not affect a verdict.
     """

@@ -51,7 +51,7 @@ def _hash(function: object) -> PartHasher:
 def add_setup(hasher: PartHasher, with_versions: bool) -> None:
     """Add the present steps to the parts of a run. They count as data, so a change also affects `resume`."""
     hasher.add_plain("the setup", None)
-    for number, step in enumerate(current_steps()):
+    for number, step in enumerate(step for step in current_steps() if step.has_key):
         key = step.key
         name = step.name.removeprefix("__main__.")
         title = f"the setup\n{number}"

@@ -8,7 +8,7 @@ import dataclasses
 import functools
 import inspect
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
@@ -108,6 +108,7 @@ async def run_loop_cell(
             file=file,
             local_file=_local_file(shell, code.source),
             run_map=run_iterations,
+            has_saved_run=held.has_saved_run,
             is_on_server=bool(session.info.get("on_gateway")),
         )
     )
@@ -176,6 +177,7 @@ def _work(
     map_options: MapOptions,
     *,
     source: str,
+    tables: Mapping[int, object],
 ) -> Work:
     """Describe the loop for the cache and resume. They cannot use the cell's number, which changes with each run."""
     options = execution.options
@@ -190,7 +192,7 @@ def _work(
     if identity := execution.identity:  # the cache ignores names, so the identity must also be a value
         values = {**subject.values, "the execution": identity}
         subject = dataclasses.replace(subject, execution=identity, values=values)
-    unread = Unread(shell.user_ns, plan.own, stand_ins(shell.user_ns, plan.body.loop.scratch))
+    unread = Unread(shell.user_ns, plan.own, {**stand_ins(shell.user_ns, plan.body.loop.scratch), **tables})
     return dataclasses.replace(work, subject=dataclasses.replace(subject, is_loop=True, unread=unread))
 
 
@@ -250,7 +252,8 @@ def _new_run(
     if map_options.block and not is_async and "num_cpus" not in options.task_options:
         task_options = with_cpu_share(session, task_options, inputs.expected)
     cell_class = AsyncMappedCell if is_async else MappedCell
-    work = _work(shell, cell, plan, execution, cell_class, map_options, source=source)
+    tables = elements.flat.stand_ins if elements.flat else {}
+    work = _work(shell, cell, plan, execution, cell_class, map_options, source=source, tables=tables)
     identity = work.subject.identity
     if replay := elements.replay:
         replay.identity = identity
@@ -349,6 +352,7 @@ def run_map(
         with Writes(state, replay, shell.user_ns) as writes, in_order if block else contextlib.nullcontext():
             run.run(writes.on_end, on_rows=writes.on_rows)
     finally:
+        replay.footprint.add_files_of_workers(state)
         results = _results(state, 0, options)
         # One of several executions must not look like the result of the whole cell.
         is_named = options.name is not None and not execution.identity

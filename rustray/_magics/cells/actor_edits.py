@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import ast
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from rustray._api import core
@@ -11,12 +12,12 @@ from rustray._api.explain import explain
 from rustray._base.errors import OptionError, UnsupportedError
 from rustray._base.model import ids
 from rustray._base.wire.messages.client_node import Publish
-from rustray._base.wire.messages.queries import EditActor, ReplaceActorCode
+from rustray._base.wire.messages.queries import EditActor, ListReceivedClasses, ReplaceActorCode
 from rustray._base.wire.messages.specs import HandleSpec
 from rustray._client.actor_target import READY, methods_of
 from rustray._client.objects import ObjectRef, dismiss_error
 from rustray._client.records import VALUE, Entry
-from rustray._client.setup_steps import with_setup
+from rustray._client.setup_steps import prepare_for, with_setup
 from rustray._client.tasks import TaskTemplate
 from rustray._integrations.functools import MEMOISED
 from rustray._pickling.bindings import Bindings
@@ -24,13 +25,27 @@ from rustray._pickling.classes import code_digest
 from rustray._pickling.snapshot import EditedClass
 
 
-def edition_of(cls: type, source: str, arguments: str) -> str:
-    """Return two hashes: of the cell with all code that its class uses, and of the constructor with its arguments.
+def _present_classes(names: Iterable[str], notebook: dict[str, Any]) -> list[type]:
+    """Return the classes that the notebook now has under these names. An outer class brings its inner ones."""
+    values: Iterable[Any] = (notebook.get(name.partition(".")[0]) for name in names)
+    classes = (value for value in values if issubclass(type(value), type))
+    return list(dict.fromkeys(cls for cls in classes if cls.__module__ == "__main__"))
+
+
+def _classes_of_arguments(arguments: str, notebook: dict[str, Any]) -> list[type]:
+    """Return the classes that `--args` names, and those of the variables that it names."""
+    names = [node.id for node in ast.walk(ast.parse(f"f({arguments})")) if isinstance(node, ast.Name)]
+    return _present_classes([*names, *(type(notebook.get(name)).__qualname__ for name in names)], notebook)
+
+
+def edition_of(cls: type, source: str, arguments: str, notebook: dict[str, Any]) -> str:
+    """Return two hashes: of the cell with all code that it uses, and of the constructor with its arguments.
 
     The values of other cells do not count. "Run All" may give them a new time or new random numbers.
     """
     bindings = Bindings()
-    bindings.add(cls)
+    for used in cls, *_classes_of_arguments(arguments, notebook):
+        bindings.add(used)
     for variable in bindings.variables:  # the list grows during the loop
         kind = type(variable.value)
         bindings.add(variable.value.__wrapped__ if kind is MEMOISED else kind)
@@ -95,7 +110,12 @@ def _send(
     core.get([argument for argument in (*args, *kwargs.values()) if isinstance(argument, ObjectRef)])
     if session.project.before_submit is not None:
         session.project.before_submit()
-    taken = session.code.pack(EditedClass(new._cls, notebook), f"actor class {spec['name']}")
+    worker = actor.facts["actor_worker"]
+    others = _present_classes(
+        session.requests.ask_worker(worker, ListReceivedClasses(), lambda: None), notebook
+    )
+    taken = session.code.pack(EditedClass(new._cls, notebook, others), f"actor class {spec['name']}")
+    prepare_for(session, new._cls)
     code = with_setup(session, taken.packed)
     arguments = session.tasks.arguments.pack(args, kwargs, new._cls.__init__, spec["name"], taken)  # type: ignore[misc]
     try:
@@ -108,7 +128,7 @@ def _send(
             session.link.next_number(),
             session.project.packed,
         )
-        session.requests.ask_worker(actor.facts["actor_worker"], edit, lambda: None)
+        session.requests.ask_worker(worker, edit, lambda: None)
         _keep_for_restart(handle, needed)
     finally:
         session.objects.unpin(arguments.pins)

@@ -82,7 +82,7 @@ def actor_magic(shell: InteractiveShell, options: ActorCellOptions, body: str) -
     cell_inputs.fetch_for_kernel(shell, code.tree.body + ast.parse(f"{code.classes[0]}({arguments})").body)
     define(shell, code, number, {}, remote_names=code.classes)
     actor_class = shell.user_ns[code.classes[0]]
-    edition = registered and edition_of(actor_class._cls, code.source, arguments)
+    edition = registered and edition_of(actor_class._cls, code.source, arguments, shell.user_ns)
     actor_class = actor_class.options(**options.actor_options, _variable=name, _edition=edition)
     was_used = is_running_actor(shell.user_ns.get(name), session) and shell.user_ns[name]._was_used
     old = None

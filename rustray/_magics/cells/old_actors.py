@@ -47,8 +47,9 @@ def find_blocking_actor(
         reason = "is detached"
     else:
         return old
+    edit = " To give it this code, add --get-if-exists." if has_same_name else ""
     raise OptionError(
-        f"%%actor does not stop the old actor in `{variable}`, because it {reason}. To replace it and lose its "
+        f"%%actor does not stop the old actor in `{variable}`, because it {reason}.{edit} To replace it and lose its "
         f"state, run rustray.kill({variable}), then run this cell again."
     )
 

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from rustray._api.setup import add_step
 from rustray._base.errors import OptionError
 from rustray._cells.code.cell_source import CellCode
-from rustray._cells.code.library_settings import notebook_settings
 from rustray._cells.kernel.cell import cell_id
 from rustray._cells.kernel.cell_inputs import fetch_for_kernel, remind
+from rustray._cells.kernel.setting_watch import listen_in
 from rustray._cells.options import RemoteOptions
 from rustray._integrations import worker_setup
 
@@ -28,6 +28,7 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
     fetch_for_kernel(shell, code.tree.body)
     remind(shell, code.reads)
     compiled = _compile(code.source, shell.compile.cache(code.source, number))
+    listen_in(compiled, ast.parse(code.source), shell.user_ns)
     variables = _variables(shell, code.reads)
 
     def run_here() -> None:
@@ -39,7 +40,6 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
     title = f"The setup cell {options.name or f'In[{number}]'}"
     # Snapshots and the cache find all that a function reads. The code of a module can be the body of a function.
     add_step(name, title, FunctionType(compiled, variables), run_here)
-    notebook_settings(shell).add_setup(code.tree.body)
 
 
 def _variables(shell: InteractiveShell, names: Iterable[str]) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""The commands of `%rustray` that show or cancel something."""
+"""The commands of `%rustray` that show or cancel something, and the names that completion offers."""
 
 from __future__ import annotations
 
@@ -23,27 +23,27 @@ from rustray._api.peek import peek as peek_at
 from rustray._api.status import TIMELINE_FILE
 from rustray._api.status import timeline as write_timeline
 from rustray._base.advice import advise
-from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError
+from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError, UnsupportedError
+from rustray._base.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
 from rustray._base.model.option_checks import type_text, unknown_name
 from rustray._base.model.rows import NODE_LEFT, NodeRow
 from rustray._base.text import counted
 from rustray._base.text.cluster import node_resources
 from rustray._base.text.health import AnyNode, cluster_health
 from rustray._base.text.table import Column, Table
-from rustray._base.wire.messages.queries import GetHealthReport
+from rustray._base.wire.messages.queries import GetHealthReport, ListActorNames
 from rustray._cells.cell_client import known_clients
 from rustray._cells.kernel.arrival import fetch_needed
 from rustray._cells.kernel.cell_inputs import remind
 from rustray._cells.kernel.named_cells import CELLS
 from rustray._cells.kernel.waiting import waiting_table
-from rustray._cells.options import restore_braces
 from rustray._cells.workspaces import workspace
-from rustray._client.cancellation import Stop, finish_stop
+from rustray._client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray._client.notebook_identity import adoption_hint, notebook_id, this_notebook
 from rustray._client.objects import ObjectRef
 from rustray._client.objects import task_of as pending_task
 from rustray._client.records import Task
-from rustray._client.session import Session, current, current_or_none
+from rustray._client.session import Session, current, current_or_none, is_connected
 from rustray._client.streams import ObjectRefGenerator
 from rustray._cluster.deploy.cluster import Cluster
 from rustray._console.cells import program_name
@@ -52,7 +52,9 @@ from rustray._console.tracebacks import running_shell
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._magics.commands.connect import connected_cluster, has_own_cluster, notebook_session
 from rustray._magics.commands.run_list import RunList
+from rustray._maps.driver.run import background_maps
 from rustray._maps.records import Status
+from rustray._maps.results import MapResults
 from rustray._storage.durable.notebooks import present_paths
 from rustray.util import state
 
@@ -280,7 +282,7 @@ def explain(evaluate: Evaluate, what: str = "") -> Explanation:
 
 def peek(evaluate: Evaluate, what: str) -> object:
     """`what` is the name of a cell, an actor, a workspace, a function or a variable, and then an expression."""
-    name, _space, expression = restore_braces(what).partition(" ")
+    name, _space, expression = what.partition(" ")
     if not expression:
         raise OptionError(f"%rustray peek needs an expression, as in: %rustray peek {name} losses[-5:]")
     try:
@@ -295,7 +297,8 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
     """Cancel tasks, cells and maps, and print the result.
 
     `what` is the name of a cell or map of this notebook, or an expression that gives a ref, a list of refs, an actor,
-    or the id of a task. Otherwise it is the name or id of a run of another notebook or program.
+    or the id of a task. Otherwise it is the name or id of a run of another notebook or program. After the
+    name of a map, the label of an input stops only that input.
     """
     cells = [(client, cell) for client in known_clients(current()) for cell in client.cells()]
     running = [(client, cell) for client, cell in cells if cell.status is Status.RUNNING]
@@ -307,16 +310,21 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
         running = [(client, cell) for client, cell in running if cell.name == what][-1:]
     for client, cell in running:
         print(f"rustray: {cell.name}: {client.stop(cell.run_id)}.")
-    if all or running:
+    if all or running or _cancel_input(what):
         return
     try:
         refs = _refs(evaluate(what), what)
-    except OptionError, SyntaxError:  # the name of a cell need not be valid Python
+    except (OptionError, SyntaxError) as error:  # the name of a cell need not be valid Python
         if any(cell.name == what for _client, cell in cells):
             print(f"rustray: The cell {what} is not running.")
             return
         listing = RunList.of_session()
         run = listing.running(what)
+        if run is None and isinstance(error, SyntaxError):
+            raise OptionError(
+                f"%rustray cancel: no run has the name {what!r}, and that is no Python expression. To stop one input "
+                "of a map in the background, write its label after the name, as in: search rate=0.1"
+            ) from None
         if run is None:
             raise
         listing.stop(run)
@@ -326,6 +334,21 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
         _cancel_tasks(refs)
     except ValueError as error:
         raise OptionError(f"%rustray cancel: {error}") from None
+
+
+def _cancel_input(what: str) -> bool:
+    """Return whether `what` is the name of a background map with the label of an input."""
+    for followed in sorted(background_maps, key=lambda followed: -followed.started):
+        if (label := what.removeprefix(f"{followed.layout.name} ")) != what:
+            MapResults[object](followed).cancel(label.strip())
+            action = (
+                "has ended already"
+                if followed.has_ended
+                else f"stops {label.strip()}, unless it has finished"
+            )
+            print(f"rustray: {followed.layout.name} {action}.")
+            return True
+    return False
 
 
 Cancellable = ObjectRef | ObjectRefGenerator | ActorHandle | str
@@ -363,3 +386,76 @@ def _refs(value: object, what: str) -> list[Cancellable]:
         if not isinstance(ref, Cancellable):
             raise OptionError(f"%rustray cancel: {what} is {type_text(ref)}, not a ref.")
     return refs
+
+
+# -- completion --------------------------------------------------------------------------------------------
+
+CLUSTERS = "clusters"
+PANELS = "panels"
+LOGS = "logs"
+TASKS = "tasks"
+VALUES = "values"
+WAITING = "waiting"
+QUERY_TIMEOUT_S = 0.3
+"""Maximum number of seconds that a query waits for the head."""
+MAX_NAMES = 20
+"""Maximum number of task ids that are offered."""
+
+Space = dict[str, Any]
+
+
+def names(kind: str, space: Space) -> list[str]:
+    """Return the names of a kind (CLUSTERS, PANELS, ...), [] if they are not available."""
+    try:
+        if kind == CLUSTERS:
+            return [cluster.name for cluster in reversed(clusters.list())]
+        if kind == PANELS:
+            return list(live_panels.PANELS)
+        if kind == WAITING:
+            table = waiting_table(space)
+            return [
+                *(cell.name for cell in table.background()),
+                *table.in_background(),
+                *table.groups(),
+                *table.workspaces,
+            ]
+        cells = space.get(CELLS, {})
+        if kind == LOGS:
+            cluster = connected_cluster()
+            processes = [process.name for process in cluster.processes] if cluster else []
+            return [*_variables(space, ObjectRef), *cells, *processes]
+        refs = _variables(space, ObjectRef, ObjectRefGenerator)
+        if kind == TASKS:
+            return [*refs, *cells, *_task_ids()]
+        return [*refs, *cells, *_variables(space, ActorHandle), *_actors(), *_task_ids()]
+    except RustRayError, OSError:
+        return []  # completion shows no errors
+
+
+def _actors() -> list[str]:
+    if not is_connected():
+        return []
+    session = current()
+    try:
+        names = session.requests.query_within(QUERY_TIMEOUT_S, ListActorNames(session.info["namespace"]))
+    except UnsupportedError:
+        return []
+    return sorted(name for _namespace, name in names if not is_internal_name(name))
+
+
+def _variables(space: Space, *types: type) -> list[str]:
+    """Return the variables with a value of these types or a list of such values, without IPython's own (such as _3)."""
+    found = []
+    for name, value in list(space.items()):
+        first = value[0] if isinstance(value, list) and value else value
+        if not name.startswith("_") and isinstance(first, types):
+            found.append(name)
+    return found
+
+
+def _task_ids() -> list[str]:
+    if not is_connected():
+        return []
+    session = current()
+    tasks = [task for task in unfinished_tasks(session) if not is_internal_code(task.target.name)]
+    return [task_of(make_object_id(session.client, task.number, 0)).hex() for task in tasks[:MAX_NAMES]]

@@ -6,13 +6,14 @@ import argparse
 import contextlib
 import dis
 import functools
+import re
 import sys
 from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import TYPE_CHECKING, TypeVar
 
 from IPython.core.error import UsageError
-from IPython.core.magic import Magics, line_magic, magics_class
+from IPython.core.magic import Magics, line_magic, magics_class, no_var_expand
 from IPython.display import display
 
 from rustray._api import core
@@ -28,6 +29,7 @@ from rustray._console.tracebacks import format_frames, name_cell, render_called,
 from rustray._magics.commands import commands, connect, get_command, runs_command
 from rustray._magics.commands.adopt import adopt
 from rustray._magics.commands.attach import attach
+from rustray._magics.commands.commands import CLUSTERS, LOGS, PANELS, TASKS, VALUES, WAITING
 from rustray._maps.saved import results
 from rustray.util import state
 
@@ -50,6 +52,7 @@ init = RUSTRAY.add_command(
     "notebook.\n\nssh://HOST installs RustRay and this notebook's packages on a server, and starts a cluster there. "
     "With --on, arguments after '--' are options of sbatch: %rustray init ssh://login --on slurm -- --partition=gpu",
     python="rustray.init()",
+    live_names={"address": CLUSTERS, "name": CLUSTERS},
 )
 init.add_argument(
     "address",
@@ -113,6 +116,7 @@ get = RUSTRAY.add_command(
     "get",
     get_command.get,
     "Wait for background work, and fetch variables that are on the cluster.",
+    live_names={"names": WAITING},
 )
 get.add_argument(
     "names",
@@ -144,6 +148,7 @@ stop = RUSTRAY.add_command(
     connect.stop,
     "Stop a cluster.",
     python="rustray.clusters.find(NAME).stop()",
+    live_names={"name": CLUSTERS},
 )
 stop.add_argument(
     "name", nargs="?", metavar="NAME", help="a name or ssh://HOST; default: the cluster of this notebook"
@@ -154,6 +159,7 @@ dashboard = RUSTRAY.add_command(
     commands.dashboard,
     "Show a live dashboard.",
     python="rustray.dashboard(PANEL, ...)",
+    live_names={"panels": PANELS},
 )
 dashboard.add_argument("panels", nargs="*", metavar="PANEL", help="default: an overview")
 
@@ -184,6 +190,7 @@ store = RUSTRAY.add_command(
     "Store variables on disk, or get them back.",
     "They outlive the kernel and the cluster.",
     python="rustray.put(X, name='x', durable=True), rustray.get('x')",
+    live_names={"names": VALUES},
 )
 store.add_argument(
     "names", nargs="*", metavar="VARIABLE", help="default with -r: all stored variables of this notebook"
@@ -208,6 +215,7 @@ logs = RUSTRAY.add_command(
     commands.logs,
     "Show the logs of heads and nodes, or the output of a cell or task.",
     python="rustray.logs(REF), rustray.clusters.find().logs(PROCESS, LINES)",
+    live_names={"source": LOGS},
 )
 logs.add_argument(
     "source",
@@ -222,6 +230,7 @@ cancel = RUSTRAY.add_command(
     commands.cancel,
     "Stop a cell, a map or tasks.",
     python="rustray.cancel(REF)",
+    live_names={"what": TASKS},
 )
 cancel.takes_expression = True
 chosen = cancel.add_mutually_exclusive_group(required=True)
@@ -229,7 +238,8 @@ chosen.add_argument(
     "what",
     nargs="?",
     metavar="NAME|ID|REF",
-    help="the name of a cell or map, the id of a run or task, a ref, a list of refs, or an actor",
+    help="the name of a cell or map, the id of a run or task, a ref, a list of refs, or an actor. "
+    "After the name of a map, a label such as rate=0.1 stops only that input",
 )
 chosen.add_argument("--all", action="store_true", help="cancel all tasks and cells of this notebook")
 
@@ -238,6 +248,7 @@ explain = RUSTRAY.add_command(
     commands.explain,
     "Show what a task, an actor, a map or a cell is doing, or why it is waiting.",
     python="rustray.explain(REF)",
+    live_names={"what": VALUES},
 )
 explain.takes_expression = True
 explain.add_argument(
@@ -252,6 +263,7 @@ peek = RUSTRAY.add_command(
     commands.peek,
     "Get a copy of a value from a running cell, task, actor or workspace.",
     python='rustray.peek(NAME, "EXPRESSION")',
+    live_names={"what": VALUES},
 )
 peek.takes_expression = True
 peek.add_argument("what", metavar="NAME EXPRESSION", help="for example: small losses[-5:]")
@@ -297,6 +309,8 @@ WITHOUT_CLUSTER = (
 )
 """Commands that also work if the notebook is not connected."""
 
+_PEEK_START = re.compile(r"\s*peek\s+\S+")
+
 
 Magic = TypeVar("Magic", bound=Callable[..., object])
 
@@ -315,11 +329,14 @@ def documented(parser: Parser) -> Callable[[Magic], Magic]:
 class ConsoleMagics(Magics):
     shell: InteractiveShell
 
+    @no_var_expand
     @line_magic
     @documented(RUSTRAY)
     def rustray(self, line: str) -> object:
         with short_errors():
-            arguments = parse_line(RUSTRAY, line)
+            # The expression of a peek is code for another process, so its braces and its `$` stay.
+            end = peek_start.end() if (peek_start := _PEEK_START.match(line)) else len(line)
+            arguments = parse_line(RUSTRAY, self.shell.var_expand(line[:end], depth=2) + line[end:])
             if arguments is None:
                 return None
             name = arguments.pop("command")
@@ -388,7 +405,9 @@ def short_errors() -> Iterator[None]:
         error._render_traceback_ = text.splitlines  # type: ignore[attr-defined]
         raise
     except KeyboardInterrupt as error:
-        stopped = "\n".join(getattr(error, "__notes__", ())) or "the cell was stopped"
+        # Python adds a note for each object that it was pickling.
+        notes = [note for note in getattr(error, "__notes__", ()) if not note.startswith("when serializing ")]
+        stopped = "\n".join(notes) or "the cell was stopped"
         lines = []
         if isinstance(error.__cause__, TaskError):  # the interrupt in the worker of a cell
             *lines, _its_message = rendered(error.__cause__, running_shell())

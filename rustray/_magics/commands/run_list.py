@@ -188,7 +188,7 @@ def runs(name: str = "") -> list[RunInfo]:
     >>> table = run.to_pandas()
     """
     listing = RunList.of_session()
-    chosen = [run for run in listing.runs if run.has_elements and (not name or has_name(run, name))]
+    chosen = [run for run in (listing.named(name) if name else listing.runs) if run.has_elements]
     chosen.sort(key=lambda run: -run.started)
     return [RunInfo(view, listing.on_disk.get(view.run.id)) for view in listing.views(chosen)]
 
@@ -249,8 +249,10 @@ class RunList:
         return with_elements + [run for run in self._runs.values() if not run.has_elements]
 
     def named(self, name: str) -> list[Run]:
-        """Return the runs with this name or id."""
-        return [run for run in self.runs if has_name(run, name)]
+        """Return the runs with this name or id. A name such as "cell_7" also finds the other attempts of its cell."""
+        runs = self.runs
+        works = {run.work for run in runs if run.name == name}
+        return [run for run in runs if has_name(run, name) or run.work in works]
 
     def newest(self, name: str, command: str) -> Run:
         """Return the first run with this name or id. Otherwise raise OptionError, which names the listing `command`."""

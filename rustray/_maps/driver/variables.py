@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from types import CodeType, FunctionType, MethodType
 
+from rustray._base.text import quoted
 from rustray._fingerprints.values.fingerprints import Subject
 from rustray._integrations import swig
+from rustray._maps.records import Point
 from rustray._pickling.bindings import Bindings, Variable, is_code
 from rustray._pickling.local_modules.reach import MAX_FUNCTIONS
 from rustray._values.parts import (
     NEAR_PARTS,
+    is_mutable,
     parts_of,
     print_separation,
     with_possible_owners,
 )
 
+SEARCHED_PARTS = 2000
+"""The search for an input ends after so many parts of a variable, so that a quick map stays quick."""
 _separated: dict[str, set[str]] = {}
 """The variables that the last note about each function has named."""
 
@@ -35,6 +40,22 @@ def note_owned_parts(*, subject: Subject, cell: CodeType | None) -> None:
     if names and (cell is not None or names != _separated.get(subject.name)):
         _separated[subject.name] = names
         print_separation(names)
+
+
+def holders_of(inputs: Sequence[object], subject: Subject) -> str:
+    """Name the variables of a function that contain one of these inputs. A worker gets a separate copy of it."""
+    arguments = list(inputs)
+    for value in arguments:  # the list grows during the loop
+        if type(value) in (tuple, Point) and len(arguments) < NEAR_PARTS:
+            arguments += value.values() if isinstance(value, dict) else value[:NEAR_PARTS]  # type: ignore[index]
+    mutable = {id(value) for value in arguments if is_mutable(value)}
+    if not mutable:
+        return ""
+    variables = _variables(subject, cell=None)
+    names = {
+        name for name, value in variables if not mutable.isdisjoint(parts_of({name: value}, SEARCHED_PARTS))
+    }
+    return quoted(sorted(names)) if names else ""
 
 
 def code_and_values(subject: Subject, cell: CodeType | None) -> Iterator[object]:

@@ -19,6 +19,7 @@ from rustray._base.system import interrupts
 from rustray._maps.loops.freed_values import FreedPiece, freed, next_portion, without_values
 from rustray._maps.records import Chunk, Layout, Outcome, Piece, Report, Status
 from rustray._maps.saved.owner import ValueOnDisk
+from rustray._maps.stops import stops_in
 
 REPORT_EVERY_S = 0.2
 """The time between two reports. Each report looks at all batches, and costs the driver a call."""
@@ -91,6 +92,7 @@ class Outbox:
         self._emptied = 0  # the number of first pieces that `drop_written` need not look at again
         self._read_at = math.inf
         self._has_news = False  # whether the state has changed since the last `read`
+        self._is_woken = False
         self._published_at = time.monotonic()
         self.state = Report()
         self.notes: dict[str, None] = {}
@@ -137,13 +139,13 @@ class Outbox:
                 self._free_received(first)
 
             def has_results() -> bool:
-                return len(self._pieces) > first or self.has_ended
+                return len(self._pieces) > first or self.has_ended or self._is_woken
 
             if not interrupts.wait_for(self._changed, has_results, min(timeout, REPORT_EVERY_S)):
                 interrupts.wait_for(
                     self._changed, lambda: has_results() or self._has_news, max(0.0, timeout - REPORT_EVERY_S)
                 )
-            self._has_news = False
+            self._has_news = self._is_woken = False
             self._read_at = time.monotonic()
             running = self.state.running
             if not self.has_ended:
@@ -157,6 +159,12 @@ class Outbox:
         if len(pieces) < len(waiting):
             return dataclasses.replace(report, pieces=pieces, status=Status.RUNNING, has_more=True)
         return dataclasses.replace(report, pieces=pieces)
+
+    def wake(self) -> None:
+        """End the present `read`, or else the next one, because the driver has further inputs."""
+        with self._changed:
+            self._is_woken = True
+            self._changed.notify_all()
 
     def _free_received(self, count: int) -> None:
         """Free the values of the first pieces, because a later kernel would refuse to write them.
@@ -224,6 +232,7 @@ class ElementCounter:
         self._reused = 0
         self._done = 0
         self._failed = 0
+        self._stopped = 0
         self._reported = Count(0, 0, 0, 0)
         self._reported_retries = 0
         self._started = time.monotonic()
@@ -242,7 +251,9 @@ class ElementCounter:
 
     def add_piece(self, piece: Piece) -> None:
         self._done += len(piece.indices) - len(piece.errors)
-        self._failed += len(piece.errors)
+        stopped = len(stops_in(piece.errors))
+        self._stopped += stopped
+        self._failed += len(piece.errors) - stopped
         self._last_piece = time.monotonic()
 
     def take_row(self, running: Counter[Any], retries: int, has_ended: bool) -> OwnerMetrics:
@@ -256,7 +267,7 @@ class ElementCounter:
             failed=count.failed,
             cancelled=0,
             running=count.running,
-            waiting=max(0, count.left - count.running),
+            waiting=max(0, count.left - count.running - self._stopped),
             total=total,
             rate=(count.done - self._reused) / seconds,
             remaining_s=seconds_left(count, seconds, self._reused, now - self._last_piece),

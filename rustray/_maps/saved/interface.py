@@ -179,12 +179,13 @@ class NewHashes:
 class WatchedFiles(NamedTuple):
     """The files on which the values of a map depend. `shared` has the stamps of those that count for all elements.
 
-    With `may_miss_files`, compiled code or a program has read other files too.
+    With `may_miss_files`, compiled code or a program may have read other files too. `guesses` has the likely ones.
     """
 
     paths: set[str]
     shared: Stamps
     may_miss_files: bool
+    guesses: Sequence[str] = ()
 
 
 class Saved(NamedTuple):

@@ -58,8 +58,7 @@ In a worker:
 
 - `layers` applies the edits, and resets the modules when other edits arrive.
   `settings_watch` notices what a task has assigned.
-- `own_changes` tells the caches of a module from the data that it collects, for cells and loops. `purposes` reads that
-  from its source.
+- `own_changes` finds what the running code has changed, for the judge in `_changes`.
 - `arrays` applies the edits of NumPy arrays in place.
 - The two imports may differ. `unplaced` skips the edits of objects that only the driver has, and sends `notes`.
 - `workspace_edits` replaces `layers` in a workspace, which never resets its modules.

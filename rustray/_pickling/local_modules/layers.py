@@ -20,6 +20,7 @@ import rustray._pickling as serialization
 from rustray._base.errors import DeserializationError
 from rustray._base.system import bytecode
 from rustray._base.system.memory import without_garbage_collection
+from rustray._changes.judge import Verdict
 from rustray._integrations import class_name
 from rustray._integrations.functools import MEMOISED
 from rustray._integrations.random_numbers import is_generator
@@ -214,9 +215,8 @@ class Layer:
         scope = self.scope
         if any(read_contents(node.value).digest != node.digest for node in written_opaque(scope)):
             return True
-        return any(
-            change.is_collected and change.node in scope.parents for change in changes_since(self.start)
-        )
+        changes = changes_since(self.start)
+        return any(change.verdict is Verdict.WRITE and change.node in scope.parents for change in changes)
 
     def is_intact(self) -> bool:
         """Return whether another task can use the layer."""

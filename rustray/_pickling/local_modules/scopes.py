@@ -174,6 +174,14 @@ class Scope:
         classes = (node.value if node.kind is Kind.CLASS else type(node.value) for node in lineage)
         return [base for cls in classes for base in cls.__mro__]
 
+    def names_in_library(self, edit: Edit) -> list[str] | None:
+        """If an edit is inside an object of a library's class, return the names on its path from that object on."""
+        names = self.place_of(edit).names
+        for node in self._lineage(origins.nodes[id(edit.owner)]):
+            if node.kind is Kind.OBJECT and _has_code_of_library(type(node.value)):
+                return names[len(self.path_of(node).names) :]
+        return None
+
     def belongs_to_library(self, node: ObjectNode) -> bool:
         return any(map(origins.belongs_to_library, self._lineage(node)))
 
@@ -298,6 +306,12 @@ class Scope:
             for node in filter(None, map(origins.nodes.get, map(id, holder.state.parts()))):
                 holders.setdefault(node, []).append(holder)
         return holders
+
+
+def _has_code_of_library(cls: type) -> bool:
+    """Python's own containers and base classes change nothing by themselves."""
+    plain = "abc", "argparse", "builtins", "collections", "types", "typing", *modules.MAIN
+    return not all(base.__module__ in plain or modules.is_local(base.__module__) for base in cls.__mro__)
 
 
 _scopes: dict[frozenset[str], Scope] = {}

@@ -17,6 +17,7 @@ from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import NamedTuple
 
+from rustray._changes.uses import CHANGING_METHODS
 from rustray._pickling import modules
 from rustray._pickling.global_names import code_names, with_inner
 from rustray._pickling.local_modules.edits import Edit
@@ -25,12 +26,6 @@ from rustray._pickling.local_modules.scopes import Scope
 _ASSIGNMENTS = frozenset({"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_ATTR", "DELETE_ATTR"})
 _ITEM_ASSIGNMENTS = frozenset({"STORE_SUBSCR", "DELETE_SUBSCR", "STORE_SLICE"})
 _LOADS = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_ATTR"})
-CHANGING_METHODS = frozenset(
-    {
-        *("add", "append", "appendleft", "clear", "discard", "extend", "fill", "insert", "move_to_end"),
-        *("pop", "popitem", "popleft", "remove", "reverse", "setdefault", "sort", "update"),
-    }
-)
 
 
 @functools.lru_cache(maxsize=20_000)
@@ -119,7 +114,7 @@ def methods_of(cls: type) -> list[CodeType]:
 def sources_around(edit: Edit, scope: Scope) -> list[bytes]:
     """Return the sources of the modules that define the edited object and its classes."""
     names = {scope.place_of(edit).module, *(cls.__module__ for cls in scope.classes_around(edit))}
-    return [local.source.text for local in filter(None, map(modules.find, names))]
+    return [local.source.text for local in filter(None, map(modules.find, sorted(names)))]
 
 
 def functions_around(edit: Edit, scope: Scope) -> list[CodeType]:

@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 import rustray._pickling as serialization
 from rustray._base.errors import OptionError, UnsupportedError
 from rustray._base.model.ids import task_id
+from rustray._base.model.inspection import PEEK_LIMIT_S
 from rustray._base.wire.messages.queries import EndPeek, Peek, PeekAnswer
 from rustray._base.wire.messages.tasks import Peeked
 from rustray._client.objects import ObjectRef
@@ -29,10 +30,10 @@ ATTEMPT_S = 10.0
 """After such a time without a pause, the caller learns where the work stands, and asks again."""
 THREADS_S = 1.0
 """How long the other threads of the work may take to come to a wait."""
-LIMIT_S = 10.0
-"""The longest time for which an expression may hold up the work."""
+NAME_S = 10.0
+"""How long a peek waits for a variable that the code has not assigned yet."""
 COPY_S = 120.0
-"""The same for the copy of its value. The copy then waits as long for its caller, which may have ended."""
+"""The longest time for which the copy of a value may hold up the work. It then waits as long for its caller."""
 
 
 def _other_threads() -> set[FrameType]:
@@ -86,6 +87,8 @@ class Peeks:
                 return answer(PeekAnswer())
             if not pause.stack:
                 return answer(PeekAnswer(line=line_at(main_stack()[-1]) or "its start"))
+            if query.waited_s < NAME_S and (name := expression.awaited_name(pause.stack, self._actor())):
+                return answer(PeekAnswer(awaited=name))
             element = None if task is None else task.element
             ref = self._copy(query.expression, expression, pause, task, ended)
             self._session.sharing.share([ref])
@@ -131,7 +134,7 @@ class Peeks:
         thread.start()
         began = time.monotonic()
         while not wait([stored], POLL_S).done:
-            limit_s = COPY_S if value.done() else LIMIT_S
+            limit_s = COPY_S if value.done() else PEEK_LIMIT_S
             if ended.is_set() or time.monotonic() > began + limit_s:
                 if not value.done():  # an interrupt could damage the object store
                     raise_in_thread(thread.ident or 0)

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import ast
+import builtins
+import dis
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from types import FrameType
+from types import CodeType, FrameType, FunctionType
 from typing import Any
 
 from rustray._base.errors import OptionError
+from rustray._base.errors.task_error import is_own_file
+from rustray._base.model.inspection import PEEK_FILE
 from rustray._base.model.option_checks import suggestion
 from rustray._pickling.copies import workspace_globals
 from rustray._worker.stacks import is_own, locals_of
@@ -35,6 +39,16 @@ def variables_of(stack: Sequence[FrameType], actor: object) -> dict[str, Any]:
     return variables if actor is None else variables | {"self": actor}
 
 
+def _assigned_by(code: CodeType) -> Iterator[str]:
+    """Yield the variables of this code, and of the functions that it defines."""
+    yield from code.co_varnames + code.co_cellvars
+    stores = ("STORE_NAME", "STORE_GLOBAL")
+    yield from (step.argval for step in dis.get_instructions(code) if step.opname in stores)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _assigned_by(constant)
+
+
 class Expression:
     """A valid expression. `names` are the variables in it."""
 
@@ -43,6 +57,22 @@ class Expression:
         self._tree = ast.parse(text, mode="eval")
         self._nodes = list(ast.walk(self._tree))
         self.names = {node.id for node in self._nodes if isinstance(node, ast.Name)}
+
+    def awaited_name(self, stack: Sequence[FrameType], actor: object) -> str:
+        """Return a missing variable that the running code assigns, or a function that it names. Otherwise return ""."""
+        variables = variables_of(stack, actor)
+        missing = self.names - variables.keys() - vars(builtins).keys()
+        for node in self._nodes:  # such as the variable of a comprehension
+            match node:
+                case ast.Name(name, ast.Store()) | ast.arg(name):
+                    missing.discard(name)
+        if not missing:
+            return ""
+        running = [frame.f_code for frame in stack if is_own(frame)]
+        named = (variables.get(name) for code in running for name in code.co_names)
+        functions = [value.__code__ for value in named if type(value) is FunctionType]
+        own = (code for code in (*running, *functions) if is_own_file(code.co_filename))
+        return min(missing) if missing <= {name for code in own for name in _assigned_by(code)} else ""
 
     def may_change(self, variables: dict[str, Any]) -> bool:
         readers = set(READERS) - variables.keys()
@@ -76,7 +106,7 @@ class Expression:
                     if not isinstance(first, ast.Starred):
                         node.args[0] = guarded(first, is_consumed=True)
         try:
-            code = compile(ast.fix_missing_locations(self._tree), "<peek>", "eval")
+            code = compile(ast.fix_missing_locations(self._tree), PEEK_FILE, "eval")
             return eval(code, variables | {_OPERAND: operand})
         except BaseException as error:  # also `exit()`
             hint = suggestion(error.name or "", list(variables)) if isinstance(error, NameError) else ""

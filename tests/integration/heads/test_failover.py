@@ -9,7 +9,7 @@ import pytest
 
 import rustray
 from rustray._api import connect
-from rustray._base.wire.messages.queries import ListErrors
+from rustray._base.wire.messages.queries import ListErrors, ListFunctionMetrics
 from rustray._client import node_link
 from rustray._client.session import current
 from rustray.errors import GetTimeoutError, OutcomeUnknownError, SessionError
@@ -208,3 +208,14 @@ def test_a_new_leader_has_the_runs_and_the_errors(cluster, tmp_path):
     ]
     stop_run(run_named("held", "running"))
     run_named("held", "stopped")
+
+
+def test_the_counters_are_complete_after_the_leader_is_killed(cluster):
+    def finished() -> int:
+        return sum(row["finished"] for row in current().requests.query(ListFunctionMetrics(False)))
+
+    rustray.get([count.remote(i) for i in range(100)], timeout=WAIT_S)
+    eventually(lambda: finished() == 100)
+    cluster.kill_head(cluster.leader)  # it has had no time to send its counters to the other heads
+    rustray.get([count.remote(i) for i in range(20)], timeout=WAIT_S)
+    eventually(lambda: finished() == 120)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 
 import pytest
 
 from rustray import clusters
+from rustray._base.text.health import cluster_health
 from rustray._base.wire.messages.queries import GetHealthReport
 from tests.support import eventually
 from tests.support.health import agreed_states
@@ -44,5 +46,19 @@ def test_a_new_leader_knows_the_lost_node_until_it_is_restarted() -> None:
 
             cluster.repair()
             assert lost() == []
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.usefixtures("runtime_folder")
+def test_scaling_down_beside_a_dead_node_leaves_a_healthy_cluster() -> None:
+    cluster = clusters.start("shrinking", num_cpus=1, nodes=2)
+    try:
+        os.kill(next(node.pid for node in cluster.processes if node.role == "node"), signal.SIGKILL)
+        eventually(lambda: cluster.nodes == 1)
+        cluster.scale(1)
+        with cluster.contact() as contact:
+            health = cluster_health(contact.query(GetHealthReport()), time.time())
+        assert (health.size, health.alerts) == ("1 node", [])
     finally:
         cluster.stop()

@@ -19,7 +19,7 @@ from rustray._maps.driver.inputs import READ_S
 from rustray._maps.saved.lookup.map_values import UNSEEN
 from tests.support import eventually, run_program
 from tests.support.data_files import write_number
-from tests.support.notes import notes_of
+from tests.support.notes import has_unseen_note, notes_of
 from tests.unit.fingerprints.programs import run
 
 
@@ -112,12 +112,14 @@ def test_a_changed_file_gives_no_old_value(file: str, given: object, expression:
         pytest.importorskip(module)
     imports = f"import {modules or 'os'}, os\nfrom pathlib import Path\n"
     f = run(f"{imports}def f(x): return int({expression}), os.urandom(8)")["f"]
+    # The arguments of a program count without being named.
+    options: dict[str, Any] = {"cache": True, "depends_on": [] if modules == "subprocess" else None}
     write_number(file, 1)
-    first = rustray.map(f, [given], cache=True)
+    first = rustray.map(f, [given], **options)
     assert first[0][0] == 1
-    assert rustray.map(f, [given], cache=True) == first
+    assert rustray.map(f, [given], **options) == first
     write_number(file, 2)
-    last = rustray.map(f, [given], cache=True)
+    last = rustray.map(f, [given], **options)
     assert last[0][0] == 2
 
 
@@ -263,8 +265,9 @@ HIDDEN = "import subprocess\ndef f(x): return int(subprocess.check_output('cat $
 def test_depends_on_names_what_the_note_asks_for() -> None:
     write_number("ax", 1)
     write_number("bx", 1)
-    for _miss_and_hit in range(2):
-        assert progress.sentences(sweep(HIDDEN, ["a", "b"])._state) == [UNSEEN.format(option="depends_on")]
+    note = f"{UNSEEN} Add depends_on=['FILE'], and replace FILE. If no file matters, add depends_on=[]."
+    for _attempt in range(2):
+        assert progress.sentences(sweep(HIDDEN, ["a", "b"])._state) == [note]
     for number, option in enumerate(["?x", [Path("ax"), "bx"], ".", lambda x: x + "x"], 2):
         first = sweep(HIDDEN, ["a", "b"], depends_on=option)
         assert sweep(HIDDEN, ["a", "b"], depends_on=option) == first
@@ -276,10 +279,22 @@ def test_depends_on_names_what_the_note_asks_for() -> None:
         sweep(HIDDEN, ["a"], depends_on=len)
 
 
-def test_a_file_beside_the_one_that_a_program_gets() -> None:
-    source = "import subprocess\ndef f(x): return int(subprocess.check_output(['sh', x]))"
+def test_a_file_that_only_a_script_names() -> None:
+    source = "import subprocess\ndef f(x): return int(subprocess.check_output(['sh', 'model.sh']))"
+    Path("model.sh").write_text("cat data/rate")
+    for number in 1, 2:
+        write_number("data/rate", number)
+        results = sweep(source, [0])
+        assert results[0][0] == number and "depends_on=['model.sh', 'FILE']" in str(
+            progress.sentences(results._state)
+        )
+
+
+def test_a_file_beside_the_one_that_compiled_code_gets() -> None:
+    read = "with open(ctypes.CDLL(None).open(x[:5].encode() + b'part', 0)) as file: n = int(file.read())"
+    source = f"import ctypes\ndef f(x):\n {read}\n return n"
     write_number("data/part", 1)
-    Path("data/main").write_text("cat data/part")
+    Path("data/main").write_text("part")
     sweep(source, ["data/main"])
     declared = sweep(source, ["data/main"], depends_on=[])
     write_number("data/part", 2)
@@ -421,7 +436,7 @@ def test_the_files_of_a_loading_cause_no_note() -> None:
     source = "import rustray\nmodel = rustray.per_worker(lambda: len(open('weights').read()))\ndef f(x): return model()"
     for size in range(10_000, 10_004):  # the first loading in each worker also imports modules
         Path("weights").write_text("1" * size)
-        assert UNSEEN.format(option="depends_on") not in progress.sentences(sweep(source, [0])._state)
+        assert not has_unseen_note(sweep(source, [0]))
 
 
 def test_network_traffic_causes_no_note() -> None:
@@ -497,6 +512,14 @@ def test_an_import_does_not_hide_the_reads_of_compiled_code() -> None:
     read = "import wave; c = ctypes.CDLL(None); c.read(c.open(b'../table%d' % x, 0), buffer, 100_000)"
     source = f"buffer = ctypes.create_string_buffer(100_000); {read}"
     assert run_program(IMPORTING, source, folder=Path.cwd()).split()[-2:] == ["computed", "True"]
+
+
+def test_a_program_in_the_import_of_a_library_does_not_count(tmp_path: Path) -> None:
+    library = tmp_path / "site-packages"
+    library.mkdir()
+    (library / "versioned.py").write_text("import os; VERSION = os.popen('echo 1').read()")
+    source = f"import sys; sys.path.append({str(library)!r}); import versioned"
+    assert run_program(IMPORTING, source, folder=Path.cwd()).split()[-2:] == ["cached", "False"]
 
 
 @pytest.mark.parametrize(

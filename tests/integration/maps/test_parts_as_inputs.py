@@ -31,3 +31,21 @@ def test_the_edges_of_a_graph() -> None:
 
     expected = [without(data) for _start, _end, data in graph.edges(data=True)]
     assert rustray.map(lambda key: without(graph.edges[key]), list(graph.edges)) == expected
+
+
+def test_a_changed_input_inside_a_variable_gets_a_note(capsys: pytest.CaptureFixture[str]) -> None:
+    def notes_of(function: Any, *inputs: Any) -> str:
+        rustray.map(function, *inputs)
+        return capsys.readouterr().err
+
+    model = {"parts": [[1], [10], [100]]}
+
+    def without(part: list[int], factor: int = 1) -> int:
+        part.clear()
+        return factor * sum(map(sum, model["parts"]))
+
+    assert "its input, which is also inside `model`" in notes_of(without, model["parts"])
+    assert "also inside `model`" in notes_of(without, rustray.grid(part=model["parts"], factor=[1, 2]))
+    assert "also inside `model`" in notes_of(without, model["parts"], [1, 2, 3])
+    assert "also inside" not in notes_of(without, [[1], [2]])
+    assert "also inside" not in notes_of(lambda part: sum(part) + len(model), model["parts"])

@@ -10,6 +10,7 @@ import contextlib
 import os
 import shutil
 import textwrap
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -48,6 +49,7 @@ class Sweep:
     over_paths: bool = False
     is_exact: bool = True
     is_quick: bool = False
+    depends_on: Callable[[int], list[str]] | None = None
 
 
 READ = "n = int(Path(f'data/{i}.txt').read_text()) * RATE\n"
@@ -113,10 +115,13 @@ SWEEPS = {
         is_quick=True,
     ),
     "program": Sweep(
-        "n = int(subprocess.check_output(['cat', f'data/{i}.txt'])) * RATE", imports="subprocess"
+        "n = int(subprocess.check_output(['cat', f'data/{i}.txt'])) * RATE",
+        imports="subprocess",
+        depends_on=lambda _i: [],
     ),
     "shell command with an output": Sweep(
         "n = os.system(f'expr $(cat data/{i}.txt) + {RATE} > out/{i}.txt')",
+        depends_on=lambda _i: [],
         output="out/{}.txt",
         is_quick=True,
     ),
@@ -124,6 +129,7 @@ SWEEPS = {
         "n = int(subprocess.check_output('cat n*', shell=True, cwd=f'data/{i}')) * RATE",
         imports="subprocess",
         file="data/{}/n.txt",
+        depends_on=lambda i: [f"data/{i}/n.txt"],
     ),
     "memoised helper": Sweep(
         READ + "n = square(n)", imports="functools", setup="square = functools.cache(lambda n: [n * n])"
@@ -264,6 +270,8 @@ class Project:
         """Compare a map with a loop in a copy of the folder. Return the elements that have computed a value."""
         sweep = self._sweep
         inputs = [sweep.file.format(i) if sweep.over_paths else i for i in range(self.count)]
+        if sweep.depends_on and "cache" in options:
+            options["depends_on"] = sweep.depends_on
         try:
             results = rustray.map(self._function(rate, failing), inputs, **options)
         except rustray.MapError as error:

@@ -255,3 +255,19 @@ def test_a_new_kernel_edits_a_detached_actor(runtime_folder: Path, tmp_path: Pat
         assert editor.get("index.describe.options(max_task_retries=3).remote()") == "'5000000 0'"
     finally:
         notebook.close()
+
+
+def test_the_objects_of_arguments_get_their_new_classes(editor: Editor) -> None:
+    editor.source = (
+        "%%actor index --name NAME --get-if-exists --args 'Model()'\nclass Server:\n"
+        "    def __init__(self, model): self.parts = [model]\n    def add(self, part): self.parts.append(part)\n"
+        "    def ask(self): return [part.predict() for part in self.parts]"
+    )
+    classes = "class Model:\n    def predict(self): return WORD.upper()\nclass Late:\n    def predict(self): return 1"
+    editor.notebook.run(f"WORD = 'word'\n{classes}")
+    assert not editor.run().error
+    editor.get("index.add.remote(Late())")
+    editor.notebook.run(classes.replace("WORD.upper()", "OTHER").replace("1", "2") + "\nOTHER = 'new'")
+    assert "Later calls use the new code" in editor.run().text["stdout"]
+    assert editor.get("index.ask.remote()") == "['new', 2]"
+    assert "Nothing was edited" in editor.run().text["stdout"]

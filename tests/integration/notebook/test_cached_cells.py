@@ -119,6 +119,16 @@ def test_a_background_cell_with_a_filter(notebook: Notebook) -> None:
         assert bool(HIT.search(shown.card)) == hits
 
 
+def test_a_cell_with_a_program_needs_the_option_of_its_note(notebook: Notebook) -> None:
+    body = "import os\nstatus = os.system('true')"
+    for _attempt in range(2):
+        assert "If no file matters, add --depends-on /dev/null" in note_of(
+            notebook, f"%%remote --cache\n{body}"
+        )
+    cell = f"%%remote --cache --depends-on /dev/null\n{body}"
+    assert [is_hit(notebook, cell), is_hit(notebook, cell)] == [False, True]
+
+
 def test_ignore_and_depends_on(notebook: Notebook, tmp_path: Path) -> None:
     (tmp_path / "version").write_text("1")
     cell = f"%%remote --cache --ignore key --depends-on {tmp_path / 'version'}\nlength = len(key)"
@@ -284,7 +294,8 @@ def test_a_large_array_causes_no_note_about_files(notebook: Notebook) -> None:
 @needs_compiler
 def test_a_cell_that_builds_and_loads_a_library_saves_no_value_of_the_old_build(tmp_path: Path) -> None:
     source, library = tmp_path / "fast.c", tmp_path / "fast.so"
-    cell = f"%%remote --cache\n!cc -shared -o {library} {source}\nctypes.CDLL('{library}').value()"
+    build = f"!cc -shared -o {library} {source}"
+    cell = f"%%remote --cache --depends-on {source}\n{build}\nctypes.CDLL('{library}').value()"
     with closing(Notebook()) as notebook:
         succeed(notebook, OPEN.replace("--num-cpus 4", "--num-cpus 1") + "\nimport ctypes")
         source.write_text("int value() { return 1; }")

@@ -38,12 +38,13 @@ def wait_for_plots(notebook: Notebook, names: list[str]) -> None:
 @also_over_ssh("notebook")
 def test_a_printing_cell_plots_its_list_until_it_has_succeeded(notebook: Notebook, tmp_path: Path) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
-    cell = notebook.start(TRAIN.format("--name small"))
+    cell = notebook.start(TRAIN.format("--name small"), cell_id="training")
     wait_for_plots(notebook, ["losses"])
     gate.open()
     (page,) = notebook.finish(cell).html.values()
     assert "done after" in page
     assert plotted(page) == []
+    assert "Open its page" in page
 
 
 def test_a_saved_run_has_the_end_of_its_curves(notebook: Notebook, tmp_path: Path) -> None:

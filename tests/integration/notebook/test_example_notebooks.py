@@ -21,6 +21,7 @@ EXPECTED = {
     "models": "largest difference from one process is below 1e-5: True",
     "named_values": "restored: {'first': 0.9, 'second': 0.4} 499999500000",
     "objects": "the node is dead, but the value is available",
+    "stages": "7 from the cache, 1 computed",
     "steer": "Kept hasty",
     "sweep": "39 from the cache, 1 computed",
     "quickstart": "[5, 10]",

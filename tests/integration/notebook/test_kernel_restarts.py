@@ -397,3 +397,32 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         notebook.close()
         for cluster in rustray.clusters.list():
             cluster.stop()
+
+
+CHAIN = """
+import numpy as np
+def load(path):
+    if path == "a":
+        gate.wait()
+    return np.full(50_000, ord(path))
+tables = rustray.map(load, list("abcd"), name="load", cache=True, block=False)
+tops = rustray.map(lambda table: int(table.max()), tables, name="top", cache=True, block=False)
+"""
+
+
+def test_a_chain_of_maps_gives_the_right_values_after_a_restart(tmp_path: Path) -> None:
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(OPEN)
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run(CHAIN)
+        assert notebook.run("import itertools; len([*itertools.islice(tops.as_completed(), 3)])").value == "3"
+        notebook.restart()
+        notebook.run(OPEN)
+        notebook.make_gate(tmp_path / "gate")
+        notebook.run("runs = %rustray attach")
+        gate.open()
+        assert notebook.run("runs['top'].items()[1:]").value == "[('b', 98), ('c', 99), ('d', 100)]"
+        assert "3 of 4 done, 1 stopped" in notebook.run("runs['top'].wait()").error
+        notebook.run("runs['load'].wait()")
+        notebook.run(CHAIN)
+        assert notebook.run("list(tops.wait())").value == "[97, 98, 99, 100]"

@@ -57,7 +57,13 @@ def completed(notebook: Notebook, code: str) -> list[str]:
 def test_names_and_options_are_completed(notebook: Notebook) -> None:
     assert completed(notebook, "%rustray sta") == ["status"]
     assert completed(notebook, "%rustray init --n") == ["--name", "--num-cpus", "--new", "--node-idle"]
-    assert "queued" in completed(notebook, "%rustray cancel que")
+    assert completed(notebook, "%rustray stop my") == ["my-data"]
+    assert completed(notebook, "%rustray dashboard tasks cl") == ["cluster"]
+    assert completed(notebook, "%rustray explain the-") == ["the-counter"]
+    assert completed(notebook, "%rustray cancel do") == ["dozing"]
+    assert completed(notebook, "%rustray cancel que") == ["queued"]
+    task = (notebook.run("print(dozing.task_id())").text["stdout"]).strip()
+    assert task in completed(notebook, f"%rustray cancel {task[:4]}")
     assert completed(notebook, "%%remote --time") == ["--timeout"]
     assert completed(notebook, "%%actor x --deta") == ["--detached"]
     assert completed(notebook, "rustray.get_a") == ["get_actor"]  # IPython's own completion still works

@@ -25,6 +25,12 @@ def add(path, x):
     meet(x)
     with open(path, "a") as file:
         print(x, file=file)
+def add_after_look(path, x):
+    os.path.exists(path)
+    add(path, x)
+def log(*words):
+    with open("rows", "a") as file:
+        print(*words, file=file)
 def crash_once():
     if os.getpid() != _kernel and not os.path.exists(".crashed"):
         Path(".crashed").touch()
@@ -142,6 +148,14 @@ def test_appends_give_the_file_of_a_plain_loop_also_after_a_failure(
     assert (tmp_path / "rows").read_bytes() == whole
 
 
+def test_an_append_is_ordered_beside_a_single_call_of_a_library(
+    notebook: Notebook, name: str, tmp_path: Path
+) -> None:
+    body = 'y = math.factorial(x)\nwith open("rows", "a") as f:\n    print(y, file=f)'
+    assert "ValueError" in run(notebook, "", f"import math\n{loop(body, inputs='[3, -1, 2]')}").error
+    assert (tmp_path / "rows").read_text() == "6\n"
+
+
 def test_a_third_attempt_and_a_file_that_the_cell_begins_anew(
     notebook: Notebook, name: str, tmp_path: Path
 ) -> None:
@@ -254,19 +268,87 @@ def test_ordinary_loops_with_files_run(notebook: Notebook, name: str, shape: str
     assert shown.value == "[0, 1, 2, 3, 4, 5]", shown.error
 
 
-def test_the_appends_of_a_function_need_the_option(notebook: Notebook, name: str, tmp_path: Path) -> None:
-    cell = loop('add("my rows", x)')
+@pytest.mark.parametrize("line", ["", "-b"])
+def test_the_appends_of_a_function_get_their_order(
+    notebook: Notebook, name: str, tmp_path: Path, line: str
+) -> None:
+    cell = loop('log(f"start {x}")\nmeet(x)\nlog(f"end {x}")')
+    assert not run(notebook, line, f'log("before")\n{cell}' if not line else cell).text["stderr"]
+    if line:
+        assert not notebook.run("%rustray get").error
+    rows = [f"{word} {x}" for x in range(6) for word in ("start", "end")]
+    assert (tmp_path / "rows").read_text().splitlines() == ["before"] * (not line) + rows
+
+
+@pytest.mark.parametrize("option", ["", "--keep-errors", "--concurrency 1"])
+def test_the_appends_of_a_function_get_their_order_after_resume(
+    notebook: Notebook, name: str, tmp_path: Path, option: str
+) -> None:
+    cell = loop("log(x, simulate(x))" if "concurrency" in option else "meet(x)\nlog(x, simulate(x))")
+    for bad in [2, 4], [2], []:
+        shown = run(notebook, f"--name {name} --resume force {option}", cell, bad=bad)
+    assert not shown.error and "Resumed" in str(shown.cards), shown.error
+    assert (tmp_path / "rows").read_text().split()[::2] == list("012345")
+
+
+def test_the_rows_of_a_failed_attempt_come_first(notebook: Notebook, name: str, tmp_path: Path) -> None:
+    cell = loop('log("start", x)\nmeet(x)\nsimulate(x)\nlog("end", x)')
+    run(notebook, f"--name {name}", cell, bad=[3])
+    assert not run(notebook, f"--name {name} --resume", cell).error
+    rows = [f"{word} {x}" for x in range(6) for word in ("start", "end")]
+    assert (tmp_path / "rows").read_text().splitlines() == ["start 3", *rows]
+
+
+def test_appends_after_a_look_at_the_file_need_the_option(
+    notebook: Notebook, name: str, tmp_path: Path
+) -> None:
+    cell = loop('add_after_look("my rows", x)')
     assert "--unordered 'my rows'" in notebook.run(f"%%remote --map\n{cell}").text["stderr"]
     (tmp_path / "my rows").unlink()
     assert not notebook.run(f"%%remote --map --unordered 'my rows'\n{cell}").text["stderr"]
     assert sorted((tmp_path / "my rows").read_text().split()) == list("012345")
 
 
-def test_writes_of_the_same_content_need_the_option(notebook: Notebook, name: str, tmp_path: Path) -> None:
-    cell = loop('meet(x)\nPath("settings").write_text("same")')
+def test_only_writes_of_different_content_need_the_option(
+    notebook: Notebook, name: str, tmp_path: Path
+) -> None:
+    cell = loop('meet(x)\njson.dump({"seed": 1}, open("settings", "w"))')
+    assert not notebook.run(f"%%remote --map\n{cell}").text["stderr"]
+    assert (tmp_path / "settings").read_text() == '{"seed": 1}'
+    cell = cell.replace(": 1", ": x")
     assert "--unordered settings" in notebook.run(f"%%remote --map\n{cell}").text["stderr"]
     assert not notebook.run(f"%%remote --map --unordered settings\n{cell}").text["stderr"]
-    assert (tmp_path / "settings").read_text() == "same"
+
+
+def test_the_journal_of_optuna_is_a_database(notebook: Notebook, name: str) -> None:
+    pytest.importorskip("optuna")
+    notebook.run("""
+import optuna
+optuna.logging.set_verbosity(optuna.logging.ERROR)
+def study():
+    storage = optuna.storages.JournalStorage(optuna.storages.journal.JournalFileBackend("journal.log"))
+    return optuna.create_study(study_name="s", storage=storage, load_if_exists=True)
+def search(x):
+    meet(x)
+    study().optimize(lambda trial: trial.suggest_float("x", 0, 1), n_trials=2)
+study()""")
+    shown = notebook.run(f"%%remote --map\n{loop('search(x)')}len(study().trials)")
+    assert shown.value == "12", shown.text["stderr"]
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ('os.makedirs(f"runs/{len(os.listdir("runs"))}", exist_ok=True)', "listed the folder runs"),
+        ('if not os.path.exists("first.npy"):\n    np.save("first.npy", x)', "from other values"),
+        ('np.save(".scratch.npy", x)\ny = np.load(".scratch.npy")', "then used the file .scratch.npy"),
+    ],
+)
+def test_a_look_at_what_other_iterations_do_is_refused(
+    notebook: Notebook, name: str, body: str, reason: str
+) -> None:
+    cell = loop(f"if x == 0:\n    meet(x)\n{body}\nif x == 1:\n    meet(x)", inputs="range(2)")
+    assert reason in notebook.run(f"%%remote --map\nos.mkdir('runs')\n{cell}").text["stderr"]
 
 
 @pytest.mark.parametrize("option", ["", "--unordered ."])
@@ -349,7 +431,7 @@ def test_random_loops_give_the_files_of_a_plain_loop_or_an_error(
 
 
 def test_resume_adds_no_row_twice_after_a_refusal(notebook: Notebook, name: str, tmp_path: Path) -> None:
-    cell = loop('add("rows", x)')
+    cell = loop('add_after_look("rows", x)')
     assert "--unordered rows" in run(notebook, f"--name {name}", cell).text["stderr"]
     before = (tmp_path / "rows").read_text()
     options = f"--name {name} --unordered rows --resume"

@@ -32,7 +32,7 @@ def wait_for_two_workers():
             file.unlink()
         shown = run_fresh(notebook, cell, line="%%remote --map --name scratch --cache --resume", setup=setup)
         assert "written and then used the file" in shown.text["stderr"]
-        assert shown.card.count("input.txt") == 1
+        assert "input.txt" in shown.text["stderr"] and "input.txt" not in shown.card
         assert notebook.run("globals().get('ys', [])").value == "[]"  # the refusal removes early writes
         assert notebook.run("rustray_cells['scratch']._state.saved_s").value == "0.0"
 

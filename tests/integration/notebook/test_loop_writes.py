@@ -130,8 +130,38 @@ def test_resume_does_not_skip_inputs_with_unwritten_results(notebook: Notebook, 
     assert "the files are written, but not the results" in notebook.run(failing(name, skipping)).error
     refused = notebook.run(resumed(name, skipping))
     assert refused.kind == "ResumeError" and "Loop over all inputs" in refused.error
+    assert "stopped" not in f"{refused.error} {refused.cards}"
     assert "1 computed" in notebook.run(resumed(name, cell.format("range(6)"))).card
     assert notebook.run("Path('summary').read_text()").value == "'012345'"
+
+
+def test_a_refused_resume_does_not_say_stopped(notebook: Notebook, name: str) -> None:
+    cell = "ys = []\nfor x in {}:\n    ys.append(Path(f'out{{x}}').write_text(str(fit(x, BAD))))"
+    skipping = cell.format('[x for x in range(6) if not Path(f"out{x}").exists()]')
+    notebook.run(failing(name, skipping))
+    refused = notebook.run(resumed(name, skipping))
+    assert refused.kind == "ResumeError" and "done, not resumed" in refused.card
+    listed = notebook.run(f"%rustray runs {name}").value
+    assert "stopped" not in f"{refused.error} {refused.card} {listed}"
+
+
+def test_a_log_file_causes_no_warning_about_lost_results(notebook: Notebook, name: str) -> None:
+    cell = """def logged(x):
+    with open(f"{x}.log", "a") as log:
+        log.write("begun")
+    return fit(x, BAD)
+ys = []
+for x in range(6):
+    ys.append(logged(x))"""
+    error = notebook.run(failing(name, cell)).error
+    assert "1 failed" in error and "results are lost" not in error
+
+
+def test_a_refusal_of_a_worker_appears_once(notebook: Notebook, name: str) -> None:
+    notebook.run("seen = []\ndef note(x): getattr(seen, 'ext' + 'end')([x]); return len(seen)")
+    refused = notebook.run(failing(name, "ys = []\nfor x in range(6):\n    ys.append([note][0](x))"))
+    assert "`seen`" in refused.text["stderr"]
+    assert "cannot run in parallel" in refused.card and "`seen`" not in refused.card
 
 
 def test_a_loop_that_only_writes_files_may_skip_them(notebook: Notebook, name: str) -> None:

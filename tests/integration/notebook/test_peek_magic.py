@@ -84,3 +84,31 @@ def test_a_loop_gives_a_value_for_each_running_iteration(notebook: Notebook, tmp
     gate.wait_for_waiters(2)
     assert notebook.run("%rustray peek sweep losses[-1]").value == "{'size=1': 0.5, 'size=2': 1.0}"
     gate.open()
+
+
+def test_the_expression_arrives_as_it_was_typed_and_may_wait_for_its_variable(notebook: Notebook) -> None:
+    notebook.run("step, loss, name, target = -1, 111, 'other', 'job'")
+    notebook.run(
+        "%%remote -b --name job\nfor _ in range(20):\n    time.sleep(0.05)\n"
+        "started, step, loss, table = True, 7, 0.5, {'$name': 1, 'other': 2}\nwhile started:\n    time.sleep(0.05)"
+    )
+    assert notebook.run('%rustray peek job table["$name"]').value == "1"
+    assert notebook.run("%rustray peek {target} sorted({step, loss})").value == "[0.5, 7]"
+    unknown = notebook.run("%rustray peek job tabel").text["stderr"]
+    assert "NameError" in unknown and "has not assigned" not in unknown
+    in_function = "def look(which):\n    value = %rustray peek $which step\n    return value\nlook('job')"
+    assert notebook.run(in_function).value == "7"
+    notebook.run("%rustray cancel job")
+
+
+def test_a_peek_returns_although_compiled_code_holds_the_work(notebook: Notebook) -> None:
+    notebook.run(
+        "%%remote -b --name held\nimport itertools\nstarted = True\nwhile started:\n    time.sleep(0.05)"
+    )
+    shown = notebook.run(
+        "from unittest.mock import patch\nwith patch('rustray._api.peek.PEEK_LIMIT_S', 0):\n"
+        "    %rustray peek held started and -1 in itertools.count()"
+    )
+    assert "the work is still held" in shown.text["stderr"] and "%rustray cancel" in shown.text["stderr"]
+    notebook.run("%rustray cancel held")
+    notebook.wait_until(lambda: notebook.run("rustray.runs('held')[0].state").value != "'running'")

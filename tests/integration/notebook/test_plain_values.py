@@ -21,15 +21,48 @@ def error_of(notebook: Notebook, cell: str) -> str:
     return shown.error or shown.text["stderr"].partition("UsageError")[2]
 
 
+WORDS = "words = set(map(str, range(50)))\n"
+SET_HOLDERS = {
+    "a variable": (WORDS, "words"),
+    "a frozen set": ("words = frozenset(map(str, range(50)))", "words"),
+    "a key": (WORDS + "config = {'words': words}", "config['words']"),
+    "a long list": (WORDS + "rows = [words, *map(str, range(50_000))]", "rows[0]"),
+    "an attribute": (WORDS + "class Box: pass\nbox = Box()\nbox.words = words", "box.words"),
+    "a class": (WORDS + "class Box: known = words", "Box.known"),
+    "its own members": (
+        "class Node: pass\nwords = {Node() for _ in range(50)}\n"
+        "for n, node in enumerate(words): node.n, node.others = n, words",
+        "words",
+    ),
+}
+
+
 @pytest.mark.parametrize("magic", ["%%remote", "%%remote --map"])
-def test_a_list_in_the_order_of_a_set_is_refused(notebook: Notebook, magic: str) -> None:
-    run(
-        notebook, "words = set(map(str, range(50)))\ndef lengths(k): return [k * len(word) for word in words]"
-    )
-    error = error_of(notebook, f"{magic}\nout = [lengths(k) for k in (1, 2)]")
-    assert "sorted(words)" in error and ("process-state" in error) == ("--map" in magic)
-    run(notebook, "def total(k): return sum(k * len(word) for word in words)")
-    assert run(notebook, f"{magic}\nout = [total(k) for k in (1, 2)]\nout") == "[90, 180]"
+@pytest.mark.parametrize("holder", SET_HOLDERS)
+def test_a_function_reads_a_set_in_the_order_of_the_notebook(
+    notebook: Notebook, magic: str, holder: str
+) -> None:
+    setup, place = SET_HOLDERS[holder]
+    run(notebook, f"{RESET}\n{setup}\ndef listed(k): return [word for word in {place}], {place}")
+    assert not error_of(notebook, f"{magic}\nout = [listed(k) for k in (1, 2)]")
+    assert run(notebook, "out[1][0] == list(words), type(out[1][1]) is type(words)") == "(True, True)"
+    assert holder == "a frozen set" or run(notebook, "out[1][1] is words") == "True"
+
+
+def test_other_sets_keep_their_type(notebook: Notebook) -> None:
+    run(notebook, f"{RESET}\n{WORDS}config = {{'words': words, 'tags': set('abc')}}")
+    run(notebook, "def look(k): return ' '.join(config['words']), type(config['tags']) is set")
+    assert run(notebook, "%%remote --map\nout = [look(k) for k in (1, 2)]\nout[0] == look(1)") == "True"
+
+
+def test_a_change_of_an_ordered_set_returns_but_its_new_order_is_unknown(notebook: Notebook) -> None:
+    run(notebook, f"{RESET}\n{WORDS}held = [words]\ndef listed(): return list(words)")
+    before = run(notebook, "listed()")
+    assert run(notebook, "%%remote\nout = listed()\nwords.add('new')\nout") == before
+    assert run(notebook, "held[0] is words, type(words) is set, len(words)") == "(True, True, 51)"
+    assert "sorted(words)" in error_of(notebook, "%%remote\nwords.add('more')\nout = listed()")
+    run(notebook, "def note(k): return listed(), words.add(k)")
+    assert "has changed `words`" in error_of(notebook, "%%remote --map\nout = [note(k) for k in (1, 2)]")
 
 
 @pytest.mark.parametrize("members", ["map(str, range(50))", "map(Agent, range(50))"])
@@ -44,10 +77,12 @@ def test_the_lines_of_a_cell_read_a_set_in_the_order_of_the_notebook(
     assert run(notebook, "%%remote\nwhile S: S.remove(next(iter(S)))\nS") == "set()"
 
 
-def test_the_refusal_of_a_set_does_not_depend_on_chance(notebook: Notebook) -> None:
+def test_a_function_of_the_cell_gets_the_order_of_a_pair(notebook: Notebook) -> None:
     for n in range(8):
         run(notebook, f"pair = {{'a{n}', 'b{n}'}}")
-        assert "sorted(pair)" in error_of(notebook, "%%remote\ndef listed(): return list(pair)\nlisted()")
+        assert run(notebook, "%%remote\ndef listed(): return list(pair)\nlisted()") == run(
+            notebook, "list(pair)"
+        )
 
 
 def test_a_set_with_the_same_order_is_allowed(notebook: Notebook) -> None:

@@ -11,9 +11,12 @@ from typing import Any
 import pytest
 
 from rustray import clusters
+from rustray._base.metrics.functions import PAUSE_S
+from rustray._base.model.runs import replaced_ids
 from rustray._base.wire.messages.queries import ListErrors, ListFunctionMetrics, ListRuns
 from rustray._dashboard.overview_tables import runs_table
 from rustray._dashboard.readers import Answers, Progress
+from rustray._storage.durable.runs import RunStore, read_all
 from tests.support import eventually
 from tests.support.notebook import Notebook
 
@@ -114,3 +117,81 @@ def test_the_tasks_of_an_ended_kernel_are_lost(
     assert (
         notebook.run(f"[row['lost'] for row in summarize_tasks() if row['name'] == {name!r}]").value == "[50]"
     )
+
+
+def test_the_calls_of_a_cell_stay_one_row_beside_a_later_success(notebook: Notebook, query: Any) -> None:
+    def rows() -> list[tuple[str, str]]:
+        return [(state, counts) for name, state, counts in overview(query) if name == "inverse"]
+
+    notebook.run(
+        "import time\n@rustray.remote\ndef inverse(x): return 1 / x\n"
+        f"rustray.wait([inverse.remote(0)])\ntime.sleep({PAUSE_S + 2})\nrustray.get(inverse.remote(1))"
+    )
+    failed = ("failed", "1 of 2 done, 1 failed")
+    eventually(lambda: rows() == [failed])
+    time.sleep(PAUSE_S + 2)  # the pause between the cells
+    notebook.run("rustray.get(inverse.remote(2))")
+    eventually(lambda: failed in rows() and len(rows()) == 2)
+
+
+KEEPER = """%%actor keeper --detached {}
+class Keeper:
+    def __init__(self): self.calls = 0
+    def add(self, gate):
+        gate.wait()
+        self.calls += 1
+        return self.calls"""
+
+
+def test_a_detached_actor_keeps_its_name_and_its_calls_through_a_restart(
+    notebook: Notebook, query: Any, tmp_path: Path
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    assert not notebook.run(KEEPER.format("")).error
+    notebook.run("refs = [keeper.add.remote(gate) for _ in range(8)]")
+    gate.wait_for_waiters()
+    notebook.restart()
+    notebook.run(CONNECT)
+    notebook.make_gate(tmp_path / "gate").open()
+    error = notebook.run(KEEPER.format("")).error
+    assert "--get-if-exists" in error and "rustray.kill(rustray.get_actor('keeper'))" in error
+    assert not notebook.run(KEEPER.format("--get-if-exists")).error
+    notebook.wait_until(lambda: int(str(notebook.run("rustray.peek(keeper, 'self.calls')").value)) == 8)
+    assert not [group for group in query(ListErrors()) if "Keeper" in group.function]
+    assert [run.state for run in query(ListRuns()) if run.name == "keeper"] == ["alive"]
+    notebook.run("%rustray close keeper")
+
+
+def test_a_repaired_loop_without_a_name_is_one_row(notebook: Notebook, query: Any) -> None:
+    loop = "%%remote --map --resume\nshares = []\nfor part in range(4):\n    shares.append({})"
+    assert notebook.run(loop.format("1 / part"), cell_id="shares").error
+    (old,) = eventually(
+        lambda: [run for run in query(ListRuns()) if "part in" in run.first_line and run.failed]
+    )
+    assert not notebook.run(loop.format("part and 1 / part"), cell_id="shares").error
+    eventually(lambda: old.name not in [row[0] for row in overview(query)])
+    found = notebook.run(f"[(run.state, run.done) for run in rustray.runs({old.name!r})]")
+    assert found.value == "[('done', 4), ('failed', 3)]"
+    assert notebook.run(f"len(rustray.runs({old.name!r})[0].to_pandas())").value == "4"
+    saved = [stored.run for stored in read_all(RunStore.here().folders()) if stored.run.work == old.work]
+    assert replaced_ids(saved) == {old.id}
+
+
+def test_a_hit_of_the_cache_is_the_latest_run_after_a_failure(notebook: Notebook) -> None:
+    for rate in 1, 0, 1:
+        notebook.run(f"rate = {rate}")
+        notebook.run("%%remote -b --cache --name training\nstep = 1 / rate")
+        notebook.run("%rustray get training")
+    assert notebook.run("rustray.runs('training')[0].state").value == "'done'"
+    saved = [
+        stored.run.state for stored in read_all(RunStore.here().folders()) if stored.run.name == "training"
+    ]
+    assert saved[:2] == ["done", "failed"]
+
+
+def test_an_imported_module_is_not_an_old_variable(notebook: Notebook) -> None:
+    notebook.run("import time\ntotal = 0")
+    notebook.run("%%remote -b --name importer\nimport time\ntotal = 1\ntime.sleep(600)")
+    printed = notebook.run("time.time(), total").text
+    notebook.run("%rustray cancel importer")
+    assert "reads the old `total`." in "".join(printed.values())

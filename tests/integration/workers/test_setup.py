@@ -211,21 +211,31 @@ COMPRESSED = """
     with h5py.File("scan.h5", "w") as file:
         file.create_dataset("counts", data=[1] * 10_000, **hdf5plugin.Zstd())
     rustray.init(num_cpus=1)
-    assert isinstance(rustray.map(total, ["scan.h5"], errors="keep")[0], Exception)
+    try:
+        rustray.map(total, ["scan.h5"])
+    except rustray.MapError:
+        import traceback
+        traceback.print_exc()
+    (own_error,) = rustray.map(lambda _: h5py and 1 / 0, [0], errors="keep")
+    assert "hdf5plugin" not in str(own_error)
 
     @rustray.setup
     def plugins():
         import hdf5plugin
 
     assert rustray.map(total, ["scan.h5"]) == [10_000]
+    assert "hdf5plugin" not in str(rustray.map(total, ["missing.h5"], errors="keep")[0])
 """
 
 
 @pytest.mark.slow
-def test_a_step_imports_the_plugin_of_a_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_error_in_a_library_names_the_missing_plugin(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pytest.importorskip("hdf5plugin")
     monkeypatch.delenv("HDF5_PLUGIN_PATH", raising=False)  # `import netCDF4` sets it to its own filters
-    run_program(COMPRESSED, folder=tmp_path)
+    output = run_program(COMPRESSED, folder=tmp_path)
+    assert output.count("has imported hdf5plugin, but this worker has not. If h5py") == 1
 
 
 INITIALIZER = """

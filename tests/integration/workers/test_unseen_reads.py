@@ -9,9 +9,9 @@ import pytest
 
 import rustray
 from rustray._maps import progress
-from rustray._maps.saved.lookup.map_values import UNSEEN
 from tests.support import WAIT_S
 from tests.support.fixtures import cluster_fixture
+from tests.support.notes import has_unseen_note
 from tests.unit.fingerprints.programs import run
 
 pytestmark = pytest.mark.linux
@@ -19,7 +19,8 @@ pytestmark = pytest.mark.linux
 cluster = cluster_fixture(num_cpus=1)
 
 FUNCTIONS = """
-import ctypes, os, threading, time
+import ctypes, multiprocessing, os, subprocess, threading, time
+from multiprocessing import shared_memory
 
 def sleep(x):
     time.sleep(1.1)
@@ -46,6 +47,19 @@ def read_in_c(x, size=50_000):
     assert libc.read(file, ctypes.create_string_buffer(size), size) == size
     libc.close(file)
 
+def read_named(x):
+    libc, text = ctypes.CDLL(None), ctypes.create_string_buffer(9)
+    with open("query.sql") as query:
+        file = libc.open(query.read().split("'")[1].encode(), os.O_RDONLY)
+    libc.read(file, text, 8)
+    libc.close(file)
+    return int(text.value)
+
+def in_process(method):
+    process = multiprocessing.get_context(method).Process(target=os.getpid)
+    process.start()
+    process.join()
+
 def read_in_c_thread(x):
     thread = threading.Thread(target=read_in_c, args=[x])
     thread.start()
@@ -65,7 +79,7 @@ def has_note(name: str, count: int = 1, **options: Any) -> bool:
     # The first call in a worker imports modules, which explains any read.
     rustray.map(function, [-1], cache=True, **options)
     results = rustray.map(function, range(count), cache=True, **options)
-    return UNSEEN.format(option="depends_on") in progress.sentences(results._state)
+    return has_unseen_note(results)
 
 
 @pytest.mark.parametrize("name", ["sleep", "sleep_unobserved"])
@@ -101,8 +115,14 @@ def test_a_read_of_compiled_code_gets_the_note(name: str) -> None:
         ("read_in_c('table')", {}, True),
         ("open('elbat'[::-1], 'rb').read()", {}, True),
         ("__import__('xml.dom.minidom')", {}, True),
-        ("os.system('true')", {}, True),
-        ("os.system('cksum table >/dev/null')", {}, True),
+        ("os.system('true')", {}, False),
+        ("os.system('cksum table >/dev/null')", {}, False),
+        ("os.system('cksum table >/dev/null')", {"depends_on": []}, True),
+        ("subprocess.check_output(['uname'])", {}, True),
+        ("subprocess.check_output('uname; cksum table', shell=True)", {}, False),
+        ("in_process('spawn')", {}, False),
+        ("in_process('forkserver')", {}, False),
+        ("shared_memory.SharedMemory(create=True, size=1).unlink()", {}, True),
     ],
 )
 def test_only_a_value_from_unknown_data_stays_out_of_the_cache(
@@ -112,7 +132,7 @@ def test_only_a_value_from_unknown_data_stays_out_of_the_cache(
     function = run(f"{FUNCTIONS}\ndef f(x):\n    {statement}\n    return os.urandom(8)")["f"]
     first = rustray.map(function, [0], cache=True, **options)
     assert (rustray.map(function, [0], cache=True, **options) == first) is is_cached
-    assert is_cached or UNSEEN.format(option="depends_on") in progress.sentences(first._state)
+    assert is_cached or has_unseen_note(first)
 
 
 def test_a_small_table_that_gets_the_note_is_read_again() -> None:
@@ -120,5 +140,40 @@ def test_a_small_table_that_gets_the_note_is_read_again() -> None:
     function = run(f"{FUNCTIONS}\ndef f(x):\n    read_in_c(x, 6000)\n    return os.urandom(8)")["f"]
     rustray.map(function, [-1], cache=True)  # the first call in a worker imports modules
     first = rustray.map(function, [0], cache=True)
-    assert UNSEEN.format(option="depends_on") in progress.sentences(first._state)
+    assert has_unseen_note(first)
     assert rustray.map(function, [0], cache=True) != first
+
+
+def test_a_tiny_table_that_only_a_query_names_is_read_again() -> None:
+    Path("data").mkdir()
+    Path("query.sql").write_text("select v from 'data/steel.dat'")
+    function = run(FUNCTIONS)["read_named"]
+    for number in 1, 2, 3:
+        Path("data/steel.dat").write_text(str(number))
+        results = rustray.map(function, [0], cache=True)
+        assert results == [number]
+        assert "depends_on=['data/steel.dat', " in str(progress.sentences(results._state))
+
+
+@pytest.mark.parametrize("statement", ["pass", "os.cpu_count()", "read_in_c(os.fsencode('table'))"])
+def test_settings_may_name_a_file_that_nothing_reads(statement: str) -> None:
+    Path("table").write_bytes(bytes(50_000))
+    Path("models").mkdir()
+    Path("models/last.pt").write_bytes(bytes(20_000))
+    Path("settings").write_text("output: models/last.pt")
+    body = f"open('settings').read()\n    {statement}\n    return os.urandom(8)"
+    function = run(f"{FUNCTIONS}\ndef f(x):\n    {body}")["f"]
+    rustray.map(function, [-1], cache=True)  # the first call in a worker imports modules
+    assert rustray.map(function, [0], cache=True) == rustray.map(function, [0], cache=True)
+
+
+@pytest.mark.parametrize("keep", ["rustray.per_worker", "functools.cache"])
+def test_the_answer_of_a_program_counts_for_the_later_elements_of_its_worker(keep: str) -> None:
+    Path("model.sh").write_text("cat data/rate")
+    Path("data").mkdir()
+    source = f"import functools, os, rustray\nrate = {keep}(lambda: int(os.popen('sh model.sh').read()))"
+    function = run(f"{source}\ndef f(x): return rate(), os.urandom(8)")["f"]
+    Path("data/rate").write_text("1")
+    first = rustray.map(function, range(20), cache=True)
+    assert has_unseen_note(first)
+    assert set(first).isdisjoint(rustray.map(function, range(1, 20), cache=True))

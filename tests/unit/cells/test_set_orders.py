@@ -24,6 +24,14 @@ class Model:
         for word in words:
             yield word
 model = Model()
+config, groups = {"words": words, "other": {"x", "y"}}, {"first": words}
+class Tokens:
+    __slots__ = ("words", "other")
+    def vector(self):
+        known = self.words
+        return [len(word) for word in known]
+tokens = Tokens()
+tokens.words, tokens.other = words, {"x", "y"}
 """
 
 
@@ -32,7 +40,8 @@ def ordered(cell: str, folder: Path) -> list[str]:
     file.write_text(NOTEBOOK)
     space: dict[str, Any] = {"__name__": "__main__"}
     exec(compile(NOTEBOOK, file, "exec"), space)
-    return list(orders_in(read_cell(cell, "cell"), space))
+    orders = orders_in(read_cell(cell, "cell"), space).values()
+    return ["words" if order.members is space["words"] else repr(order.members) for order in orders]
 
 
 @pytest.mark.parametrize(
@@ -47,6 +56,11 @@ def ordered(cell: str, folder: Path) -> list[str]:
         "of_global()",
         "of_argument('ab', words)",
         "model.predict()",
+        "of_argument('ab', items=config['words'])",
+        "list(config.get('words'))",
+        "first, second = config['words'], config['other']\nlist(first)",
+        "for name, group in groups.items(): out += list(group)",
+        "tokens.vector()",
     ],
 )
 def test_a_sequence_needs_the_order(cell: str, tmp_path: Path) -> None:

@@ -40,7 +40,9 @@ def test_reports_include_all_classes(bench: Bench) -> None:
         leases.scheduling_class(b"%d" % at, Code(b"g", b"", f"g{at}"), {}).metrics[f"g{at}"].retried += 1
     bench.submit()
     session = bench.session
-    reporter = MetricsReporter(session.send, session.objects.lock, session.tasks, bench.leases, list)
+    reporter = MetricsReporter(
+        session.send, session.objects.lock, session.tasks, bench.leases, list, lambda _number, _thread: ""
+    )
     retried: Counter[str] = Counter()
     for waiting in (1, 2):
         bench.to_node.receive()

@@ -9,6 +9,7 @@ import pytest
 
 from rustray._api.explain import Explanation, explain
 from rustray._base.wire.messages.client_node import Ask, DescribeTask, Welcome
+from rustray.errors import SessionError
 from tests.support.clocks import ManualClock
 from tests.support.head import DRIVER
 from tests.support.leases import Bench
@@ -95,3 +96,10 @@ def test_without_a_head_the_local_details_are_shown(bench: Bench, monkeypatch: p
     worker.answer(bench.refs[0]._entry.task.number)
     assert explain(bench.refs[0]).text == "The object is done."
     assert not [message for message in bench.to_node.receive() if isinstance(message, Ask)]
+
+
+def test_the_end_of_a_session_reports_no_errors_of_its_tasks(bench: Bench) -> None:
+    entries = bench.submit(3)
+    bench.session.end(SessionError("rustray.shutdown() was called"))
+    assert [of(bench, entry)["state"] for entry in entries] == ["failed"] * 3
+    assert not bench.session.tasks.failures

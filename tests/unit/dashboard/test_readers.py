@@ -15,7 +15,6 @@ from rustray._base.wire.messages.directions import ClientToNode
 from rustray._dashboard.feed import PANELS, QUERIES, Feed, new_readers
 from rustray._dashboard.readers import (
     BARS_PER_WORKER,
-    PAUSE_S,
     SHOWN_S,
     STREAM_S,
     NodeHistory,
@@ -172,8 +171,9 @@ def test_tasks_are_counted_once_if_worker_and_owner_report_at_different_times() 
         found = row(progress, 10.0 + at)
         assert (found.done, found.total) == expected and found.running <= 2
     # A permanent difference, left by an owner that died, does not change the count.
-    progress.add([function("f", finished=300, waiting=9, running=1, ahead=7)], 16.0 + 2 * PAUSE_S)
-    assert row(progress, 16.0 + 2 * PAUSE_S).total == 10
+    before = {"finished": 300, "ahead": 7}
+    progress.add([function("f", finished=300, waiting=9, running=1, ahead=7, before_count=before)], 22.0)
+    assert row(progress, 22.0).total == 10
 
 
 @pytest.mark.parametrize(
@@ -188,31 +188,44 @@ def test_the_lost_tasks_complete_the_total(finished: int, ahead: int, lost: int)
     assert (found.done, found.lost, found.total, found.active) == (finished, lost, 100, False)
 
 
-def test_progress_restarts_after_a_pause() -> None:
-    progress = Progress()
-    progress.add([function("f", finished=50, failed=2, last=10.0)], 10.0)
-    assert row(progress, 10.0).total == 52
-    progress.add([function("f", finished=50, failed=2, waiting=4)], 11.0 + PAUSE_S)
-    assert (row(progress, 14.0).done, row(progress, 14.0).total) == (0, 4)
-    progress.add([function("f", finished=54, failed=2)], 11.5 + PAUSE_S)
-    assert (row(progress, 14.5).done, row(progress, 14.5).active) == (4, False)
+def call(functions: Functions, caller: str, now: float, *, done: int, failed: int = 0) -> None:
+    """Report some calls. The worker's report comes first."""
+    runs = {0: done + failed}
+    functions.ran([Ran("f", runs, 0.0, failed, longest=0.0, cpu=0.0, memory=0, stopped=0)], now)
+    functions.owned(
+        "node", [OwnerMetrics("f", waits=runs, failed=failed, succeeded=done, caller=caller)], now
+    )
 
 
-@pytest.mark.parametrize("ahead", [-5, 32])
-def test_a_late_report_does_not_restart_the_count(ahead: int) -> None:
-    progress = Progress()
-    progress.add([function("f", finished=32, ahead=ahead, last=10.0)], 10.0)
-    progress.add([function("f", finished=37, ahead=0)], 11.0 + PAUSE_S)
-    assert row(progress, 11.0 + PAUSE_S).done == 37
+def counts(functions: Functions, progress: Progress, now: float) -> list[tuple[int, int, int | None]]:
+    progress.add(functions.rows(), now)
+    return [(one.done, one.failed, one.total) for one in progress.current(now)]
 
 
-def test_progress_continues_when_a_new_leader_has_lower_counters() -> None:
-    progress = Progress()
-    progress.add([function("f", finished=50, running=1)], 10.0)
-    progress.add([function("f", finished=2, running=1)], 11.0)
-    assert (row(progress, 11.0).done, row(progress, 11.0).rate) == (50, 0.0)
-    progress.add([function("f", finished=7, running=1)], 12.0)
-    assert (row(progress, 12.0).done, row(progress, 12.0).rate) == (55, 2.5)
+def test_the_calls_of_one_cell_stay_one_row_and_a_failure_stays() -> None:
+    functions, progress = Functions(), Progress()
+    call(functions, "cell 1", 10.0, done=5, failed=5)
+    assert counts(functions, progress, 10.0) == [(5, 5, 10)]
+    call(functions, "cell 1", 20.0, done=1)
+    assert counts(functions, progress, 20.0) == [(6, 5, 11)]
+    call(functions, "cell 2", 30.0, done=2)
+    assert counts(functions, progress, 30.0) == [(2, 0, 2), (6, 5, 11)]
+    next_leader = Functions()
+    next_leader.apply(functions.changes())
+    call(next_leader, "cell 3", 40.0, done=3)
+    assert (
+        counts(next_leader, progress, 40.0)
+        == counts(next_leader, Progress(), 40.0)
+        == [(3, 0, 3), (6, 5, 11)]
+    )
+
+
+def test_the_owner_counts_the_tasks_that_a_dead_node_has_not_reported() -> None:
+    functions = Functions()
+    call(functions, "cell", 10.0, done=198)
+    functions.owned("node", [OwnerMetrics("f", waits={0: 2}, succeeded=2, caller="cell")], 11.0)
+    assert functions.rows()[0]["finished"] == 200
+    assert counts(functions, Progress(), 12.0) == [(200, 0, 200)]
 
 
 def test_cancelled_tasks_are_not_failed_tasks() -> None:
@@ -221,8 +234,6 @@ def test_cancelled_tasks_are_not_failed_tasks() -> None:
     progress.add([function("f", cancelled=9, failed=1)], 11.0)
     found = row(progress, 11.0)
     assert (found.cancelled, found.failed, found.total, found.rate) == (9, 1, 10, 1.0)
-    progress.add([function("f", cancelled=9, failed=1, waiting=1)], 12.0 + PAUSE_S)
-    assert row(progress, 15.0).total == 1
 
 
 def test_functions_without_tasks_disappear_after_a_while() -> None:
@@ -234,7 +245,9 @@ def test_functions_without_tasks_disappear_after_a_while() -> None:
     ]
     progress.add(rows, NOW)
     assert [found.name for found in progress.current(NOW)] == ["active", "recent"]
-    progress.add([function("old", finished=9, waiting=1, last=NOW), *rows[1:]], NOW)
+    progress.add(
+        [function("old", finished=9, waiting=1, last=NOW, before_count={"finished": 9}), *rows[1:]], NOW
+    )
     newest, *_others = (found for found in progress.current(NOW) if found.name == "old")
     assert (newest.done, newest.total) == (0, 1)
 
@@ -283,8 +296,8 @@ def test_a_panel_that_was_hidden_continues_its_count() -> None:
 
 def test_a_view_that_opens_during_a_run_counts_only_this_run() -> None:
     functions = Functions()
-    functions.owned("node", [OwnerMetrics("f", finished=500)], 10.0)
-    functions.owned("node", [OwnerMetrics("f", waiting=40)], 20.0)
+    functions.owned("node", [OwnerMetrics("f", finished=500, caller="1")], 10.0)
+    functions.owned("node", [OwnerMetrics("f", waiting=40, caller="2")], 20.0)
     for at, waiting in ((30.0, 39), (40.0, 38)):  # the time between the ends of long tasks is not a pause
         functions.owned("node", [OwnerMetrics("f", waiting=waiting, finished=1)], at)
     progress = Progress()

@@ -208,8 +208,20 @@ def test_the_time_axis_of_slow_tasks_has_minutes() -> None:
     events["running"] = [(NOW - 120.0, "node-1", 11, "slow", "ab")]
     table = tables("tasks", task_events=events)["tasks"]
     assert (table["bars"]["left"], table["failures"]["ago"]) == ([-3.5, -2.0], [-2.0])
-    assert table["set"]["gantt"] == {"tags": [{"span": 15}]}
+    assert table["set"]["gantt"] == {"tags": [{"span": 15, "end": 0}]}
     assert table["set"]["gantt_labels"] == {"format": "%f min"}
+
+
+@pytest.mark.parametrize(
+    ("idle_s", "unit", "right", "end"), [(59, "s", -59, -49), (610, "min", -10.1667, -10)]
+)
+def test_the_time_axis_of_an_idle_cluster_ends_in_the_past(
+    idle_s: int, unit: str, right: float, end: int
+) -> None:
+    events = {**EVENTS, "events": [(NOW - idle_s - 1, 1.0, "node-1", 11, "f", "ok", "aa")], "running": []}
+    table = tables("tasks", task_events=events)["tasks"]
+    assert (table["bars"]["right"], table["set"]["gantt"]["tags"][0]["end"]) == ([right], end)
+    assert table["set"]["gantt_labels"] == {"format": f"%f {unit}"}
 
 
 def test_functions_have_their_success_rate_and_their_times() -> None:

@@ -124,3 +124,32 @@ def test_models_of_keras_keep_own_code() -> None:
         SerializationError, match="two different functions or classes with the name 'activation'"
     ):
         serialize(model)
+
+
+@pytest.mark.slow
+@in_own_process("jax")
+def test_models_of_keras_keep_the_attributes_of_the_user() -> None:
+    os.environ["KERAS_BACKEND"] = "jax"
+    import datetime
+
+    import keras
+    import numpy as np
+
+    class Scaled(keras.layers.Layer):
+        def __init__(self, **options: Any) -> None:
+            super().__init__(**options)
+            self.factor = 1.0
+
+        def call(self, x: Any) -> Any:
+            return self.factor * x
+
+    model = keras.Sequential([keras.Input((2,)), keras.layers.Dense(2), Scaled()])
+    model.compile("sgd", "mse")
+    model.layers[1].factor = 3.0
+    model.notes = {"made": [datetime.date(2020, 1, 2)]}
+    inputs, before = np.ones((1, 2)), digest(model)
+    expected = model.predict(inputs, verbose=0)
+    assert digest(model) == before
+    back = sent(model)
+    assert back.notes == model.notes
+    assert np.array_equal(back.predict(inputs, verbose=0), expected)

@@ -67,3 +67,25 @@ def test_many_draws_before_the_first_look_may_hide_a_seed() -> None:
     random.randbytes(10**6)
     origins = SeedOrigins()
     assert origins.is_seeded("random") is Seeded.PERHAPS
+
+
+@pytest.mark.slow
+def test_the_seeds_of_numba(tmp_path: Path) -> None:
+    pytest.importorskip("numba")
+    program = """
+        import numba, numpy as np
+        from rustray._integrations.random_origins import Seeded, SeedOrigins
+        draw, seed = numba.njit(lambda n: np.random.random(n)), numba.njit(lambda n: np.random.seed(n))
+        origins = SeedOrigins()
+        verdicts = lambda: [origins.is_seeded(name) for name in ("numba._helperlib", "numba.cpython")]
+        assert verdicts() == [Seeded.NO, Seeded.NO]
+        draw(10**5)
+        assert verdicts() == [Seeded.NO, Seeded.NO]
+        seed(2**31)
+        assert verdicts() == [Seeded.YES, Seeded.NO]
+        draw(1000)
+        assert verdicts() == [Seeded.YES, Seeded.NO]
+        draw(10**6)
+        assert verdicts() == [Seeded.PERHAPS, Seeded.NO]
+    """
+    run_program(tmp_path, program)

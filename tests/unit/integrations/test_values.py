@@ -438,6 +438,20 @@ def test_a_pyvista_image_keeps_its_place() -> None:
 
 
 @pytest.mark.slow
+@in_own_process("pyvista")
+def test_pyvista_blocks_stay_shared() -> None:
+    import pyvista
+
+    mesh = pyvista.Line()
+    blocks = pyvista.MultiBlock({"first": mesh, "none": None, "again": mesh})
+    blocks.field_data["step"] = [7]
+    back, same = through_pickle((blocks, mesh))
+    assert back["first"] is back["again"] is same
+    assert (back.keys(), back["none"], back.field_data["step"].tolist()) == (blocks.keys(), None, [7])
+    assert blocks["first"] is mesh
+
+
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning:obspy")
 def test_obspy_events_keep_their_preferred_values() -> None:
     obspy = pytest.importorskip("obspy")

@@ -20,6 +20,12 @@ class Sample(Base):
 USES = "out = []\nfor x in range(4):\n    out.append(Sample.use(x))"
 
 
+def with_sample(attribute: str, line: str) -> LocalNotebook:
+    notebook = LocalNotebook()
+    notebook.define(SAMPLE.format(attribute, line))
+    return notebook
+
+
 @pytest.mark.parametrize(
     ("attribute", "line"),
     [
@@ -29,26 +35,30 @@ USES = "out = []\nfor x in range(4):\n    out.append(Sample.use(x))"
         ("_counts = {'calls': 0}", "cls._counts['calls'] += 1"),
         ("_counts = collections.Counter()", "cls._counts[x] += 1"),
         ("_previous = None", "cls._previous = x"),
+        ("_cache = {}", "cls._cache[x] = solve(x)"),
+        ("_ids = {}", "cls._ids.setdefault(str(x), len(cls._ids))"),
     ],
 )
 def test_a_changed_attribute_of_a_class_is_refused(attribute: str, line: str) -> None:
     with pytest.raises(OptionError, match="has changed `Sample`"):
-        LocalNotebook(SAMPLE.format(attribute, line)).run_loop(USES)
+        with_sample(attribute, line).run_loop(USES)
 
 
 @pytest.mark.parametrize(
     ("attribute", "line"),
     [
-        ("_cache = {}", "cls._cache[x % 2] = solve(x % 2)"),
+        ("_cache = {}", "cls._cache.setdefault(x % 2, solve(x % 2))"),
         ("_cache = {9: np.ones(2)}", "cls._cache.setdefault(x, np.ones(x))"),
-        ("_cache = {'roots': {}}", "cls._cache['roots'][x] = x"),
-        ("_cache = {9: 9}", "cls._cache = {x: x}"),
+        ("_cache = {'roots': {}}", "cls._cache['roots'].setdefault(x, x)"),
+        ("_cache = {9: 9}", "cls._cache = {x: x}; x = cls._cache[x]"),
         ("_model = None", "cls._model = cls._model or Tank()"),
         ("_scale = 2.0", "cls._scale = math.sqrt(4)"),
     ],
 )
 def test_a_class_may_fill_a_cache(attribute: str, line: str) -> None:
-    assert_like_plain(USES, setup=SAMPLE.format(attribute, line))
+    notebook = with_sample(attribute, line)
+    notebook.run_loop(USES)
+    assert notebook.space["out"] == [0, 1, 2, 3]
 
 
 @pytest.mark.parametrize("function", ["advance", "step"])

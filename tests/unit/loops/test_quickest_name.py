@@ -10,7 +10,7 @@ import pytest
 from rustray._base.model.runs import RunUsage
 from rustray._base.wire.messages.tasks import InnerLoops
 from rustray._cells.options import RemoteOptions
-from rustray._loops.kernel.executions import Execution
+from rustray._loops.kernel.executions import AheadTimes, Execution
 from rustray._loops.kernel.notes import quickest_name
 from rustray._loops.kernel.notes.quickest_name import NameAdvice
 from rustray._maps.loops.kind import LoopKind
@@ -28,6 +28,7 @@ class Cell:
         self.now = self.execution_began = 0.0
         self.round = 0
         self.bare = "bare"
+        self.can_pool = False
         monkeypatch.setattr(quickest_name, "time", SimpleNamespace(monotonic=lambda: self.now))
         self.names = SimpleNamespace(line_with=lambda _names: self.bare)
         driver: Any = self
@@ -36,13 +37,18 @@ class Cell:
     def line_with(self, _site: object, names: tuple[str, ...]) -> str:
         return "" if "bad" in names else " ".join(sorted(names))
 
+    def pool_line(self, _site: object, loop: str = "outer") -> str:
+        return f"pool {loop}" if self.can_pool else ""
+
     def outer_round(self, _execution: object) -> int:
         return self.round
 
-    def begin(self, inputs: int, **options: object) -> None:
-        site: Any = SimpleNamespace(name="site")
+    def begin(self, inputs: int, ahead: AheadTimes | None = None, **options: object) -> None:
+        site: Any = SimpleNamespace(name="site", option="site")
         self.execution_began = self.now
-        self.execution = self.advice.begin(Execution(site, "", RemoteOptions.from_parsed(options), print))
+        self.execution = self.advice.begin(
+            Execution(site, "", RemoteOptions.from_parsed(options), print, ahead=ahead)
+        )
         self.state = MapState(Layout("loop", inputs, kind=LoopKind("for x in xs")), started=0.0)
         self.state.add_inputs(range(inputs))
         self.state.began -= 1e6
@@ -58,8 +64,16 @@ class Cell:
         self.execution.advise(self.state)
         return [note.partition("write ")[2] for note in self.state.notes]
 
-    def execute(self, inputs: int, *, work_s: float, longest_s: float, elapsed_s: float) -> list[str]:
-        self.begin(inputs, loop_names=[["inner"]])
+    def execute(
+        self,
+        inputs: int,
+        *,
+        work_s: float,
+        longest_s: float,
+        elapsed_s: float,
+        ahead: AheadTimes | None = None,
+    ) -> list[str]:
+        self.begin(inputs, ahead, loop_names=[["inner"]])
         self.now += elapsed_s
         self.state.add_report(Report(Status.DONE, usage=RunUsage(work_s=work_s, longest_s=longest_s)))
         self.execution.advise(self.state)
@@ -134,3 +148,38 @@ def test_without_a_bare_line_the_cell_is_compared_with_plain_python(cell: Cell) 
     for cell.round in range(50):
         notes = cell.execute(5, work_s=0.01, longest_s=0.01, elapsed_s=0.1)
     assert len(notes) == 1 and "slower than in plain Python" in notes[0]
+
+
+@pytest.mark.parametrize(
+    ("inputs", "loops", "advised"),
+    [
+        (3, {"b": (1, 5, 80, 16)}, ["pool b"]),
+        (2, {"b": (1, 2, 80, 40), "b c": (2, 10, 80, 16)}, ["pool c"]),
+        (7, {"b": (1, 5, 80, 16)}, []),
+        (3, {"b": (1, 5, 10, 2)}, []),
+    ],
+)
+def test_a_pool_is_advised_if_it_is_the_quickest(
+    cell: Cell, inputs: int, loops: Loops, advised: list[str]
+) -> None:
+    cell.can_pool = True
+    cell.begin(inputs)
+    assert cell.sample(80, loops) == advised
+
+
+@pytest.mark.parametrize(("inputs", "is_advised"), [(3, True), (80, False)])
+def test_a_named_loop_with_few_inputs_is_advised_to_join_its_outer_loop(
+    cell: Cell, inputs: int, is_advised: bool
+) -> None:
+    cell.can_pool = True
+    for cell.round in range(5):
+        notes = cell.execute(inputs, work_s=4 * inputs, longest_s=4, elapsed_s=4 * -(-inputs // 8))
+    assert [note.partition("write ")[2] for note in notes] == ["pool outer"] * is_advised
+
+
+@pytest.mark.parametrize(("ahead_s", "is_advised"), [(80, True), (1, False)])
+def test_a_pool_with_slow_outer_lines_is_advised_to_name_only_the_outer_loop(
+    cell: Cell, ahead_s: float, is_advised: bool
+) -> None:
+    notes = cell.execute(40, work_s=40, longest_s=1, elapsed_s=5, ahead=AheadTimes(ahead_s, rounds=8))
+    assert [note.partition("quicker: ")[2] for note in notes] == ["bare"] * is_advised

@@ -14,7 +14,7 @@ from rustray._loops.compiler.names import Names
 from rustray._loops.compiler.scope import Variables
 from rustray._loops.compiler.sites import CellSites, Site
 from rustray._loops.kernel.notes.missing_map import ADVICE, MissingMap
-from rustray._loops.kernel.notes.slow_lines import other_lines
+from rustray._loops.kernel.notes.slow_lines import LineTimes, other_lines, watching
 
 OPTIONS = RemoteOptions.from_parsed({})
 CELL = "data = load()\nfor x in xs: f(x)\nfor t in ts:\n    g(t)\nys = [g(y) for y in data]\ndf.apply(g)"
@@ -55,6 +55,14 @@ def test_lines_that_take_a_small_share_get_no_note(
     portions: list[tuple[int, float]], parallel_s: float
 ) -> None:
     assert notes_for(portions, parallel_s) == []
+
+
+@pytest.mark.parametrize(("module", "counts"), [("matplotlib.figure", False), ("pandas.core.frame", True)])
+def test_the_time_of_drawing_does_not_count(module: str, counts: bool) -> None:
+    times = LineTimes("Other lines", lambda _line: "", counts_drawing=False)
+    space = {"__name__": module, "watching": watching, "times": times}
+    exec("with watching(times, 'cell', 0.0): pass", space)  # the end of the block takes a sample
+    assert (times.total_s > 0) == counts
 
 
 @pytest.fixture(autouse=True)

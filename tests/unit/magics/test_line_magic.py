@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,7 +21,7 @@ from rustray._cluster.deploy.registry import is_name
 from rustray._magics.cells.cell_magics import CellMagics
 from rustray._magics.commands import commands, connect
 from rustray._magics.commands.attach import Attached
-from rustray._magics.commands.line_magic import RUSTRAY, ConsoleMagics, evaluator
+from rustray._magics.commands.line_magic import RUSTRAY, ConsoleMagics, evaluator, short_errors
 from rustray._magics.extension import complete, magic_at
 from rustray.errors import ClusterStartError, OptionError, SessionError
 from tests.support import run_program
@@ -184,30 +185,65 @@ def test_expressions() -> None:
 
 # -- completion ----------------------------------------------------------------------------------------------
 
+EXISTING = {
+    commands.CLUSTERS: ["work", "test"],
+    commands.PANELS: ["tasks", "nodes", "cluster"],
+    commands.LOGS: ["head-1", "node-7"],
+    commands.TASKS: ["ref", "00ab"],
+    commands.VALUES: ["ref", "counter", "00ab"],
+}
+
+
+def of(kind: str) -> list[str]:
+    return EXISTING[kind]
+
 
 @pytest.mark.parametrize(
     ("typed", "found"),
     [
         ("st", ["status", "stop", "store"]),
         ("init --n", ["--name", "--num-cpus", "--new", "--node-idle"]),
+        ("init w", ["work"]),
+        (
+            "init ",
+            [
+                "--name",
+                "--num-cpus",
+                "--new",
+                "--python",
+                "--on",
+                "--max",
+                "--idle",
+                "--node-idle",
+                "work",
+                "test",
+            ],
+        ),
+        ("init --name ", ["work", "test"]),
+        ("init --name t", ["test"]),
         ("init --num-cpus ", []),
         ("init --num-cpus 2 --n", ["--name", "--new", "--node-idle"]),
         (
             "init work ",
             ["--name", "--num-cpus", "--new", "--python", "--on", "--max", "--idle", "--node-idle"],
         ),
-        ("cancel r", []),
+        ("stop ", ["work", "test"]),
+        ("stop work ", []),
+        ("dashboard tasks ", ["nodes", "cluster"]),
+        ("logs n", ["node-7"]),
+        ("cancel r", ["ref"]),
         ("cancel -", ["--all"]),
+        ("explain ", ["ref", "counter", "00ab"]),
         ("tasks ", ["--all"]),
         ("nosuch ", []),
     ],
 )
 def test_completion(typed: str, found: list[str]) -> None:
-    assert complete(RUSTRAY, typed) == found
+    assert complete(RUSTRAY, typed, of) == found
 
 
 def test_completion_of_commands() -> None:
-    assert complete(RUSTRAY, "") == list(RUSTRAY.commands)
+    assert complete(RUSTRAY, "", of) == list(RUSTRAY.commands)
 
 
 @pytest.mark.parametrize(
@@ -221,7 +257,7 @@ def test_completion_of_commands() -> None:
     ],
 )
 def test_completion_of_cell_magics(typed: str, found: list[str]) -> None:
-    assert complete(REMOTE, typed) == found
+    assert complete(REMOTE, typed, of) == found
 
 
 def test_lines_of_magics_are_recognised() -> None:
@@ -256,6 +292,13 @@ def test_completion_in_a_shell(shell: InteractiveShell) -> None:
     shell.run_line_magic("load_ext", "rustray")
 
 
+def test_unavailable_live_names_are_left_out(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("JUPYTER_RUNTIME_DIR", str(tmp_path / "none" / "there"))
+    for kind in EXISTING:
+        assert isinstance(commands.names(kind, {"_": 1, "x": [2]}), list)
+    assert commands.names(commands.LOGS, {}) == []
+
+
 def test_the_extension_is_unloaded_and_loaded_again() -> None:
     shell = InteractiveShell()
     for _ in range(2):
@@ -281,3 +324,13 @@ def test_logs_are_shown_line_by_line() -> None:
 def test_attach_without_cells_names_other_clusters() -> None:
     assert "clusters" not in repr(Attached({}))
     assert "one, two" in repr(Attached({}, ["one", "two"]))
+
+
+def test_a_stop_during_pickling_has_no_notes_of_python() -> None:
+    class Stopper:
+        def __reduce__(self) -> str:
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt) as stop, short_errors():
+        pickle.dumps({"records": [Stopper()]})
+    assert stop.value._render_traceback_() == ["KeyboardInterrupt: the cell was stopped"]

@@ -44,7 +44,7 @@ def flags(cell: str) -> list[str]:
 def usage(name: str, command: Parser) -> str:
     """The command with its positional arguments, as "stop [NAME]"."""
     forms = {None: "{}", "?": "[{}]", "*": "[{} ...]", "+": "{} ..."}
-    arguments = [forms[action.nargs].format(action.metavar) for action in command._get_positional_actions()]  # type: ignore[index]
+    arguments = [forms[action.nargs].format(action.metavar) for action in command.positionals]  # type: ignore[index]
     return " ".join([name, *arguments])
 
 

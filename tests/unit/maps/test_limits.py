@@ -7,7 +7,8 @@ import math
 
 import pytest
 
-from rustray._maps.limits import CallRules
+from rustray._maps.limits import CallRules, WorkerShortage
+from rustray._maps.plan import Plan
 from rustray._maps.records import Status
 from tests.support.map_world import COUNT, ERROR, ServiceWorld
 
@@ -90,3 +91,14 @@ def test_the_pause_does_not_keep_a_hopeless_map_running() -> None:
     world.quota = 0
     world.run()
     assert world.core.status is Status.GAVE_UP
+
+
+@pytest.mark.parametrize(("concurrency", "is_short"), [(20, True), (2, False), (None, False)])
+def test_a_note_names_the_number_of_workers(concurrency: int | None, is_short: bool) -> None:
+    plan = Plan[str](may_batch=False, may_give_up=False, concurrency=concurrency)
+    plan.add("chunk", 100)
+    while plan.next_batch(workers=2):
+        pass
+    shortage = WorkerShortage(plan)
+    notes = [shortage.advice(workers, now) for workers, now in [(0, 0), (0, 9), (2, 10), (2, 20), (2, 30)]]
+    assert ["only 2 at a time" in note for note in notes] == [False, False, False, is_short, False]

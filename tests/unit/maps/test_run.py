@@ -77,6 +77,15 @@ class ScriptedOwner:
     def drop_written(self, count: int, *, is_writing: bool) -> None:
         self.calls.append("drop_written")
 
+    def stop_element(self, element: int) -> None:
+        self.calls.append("stop_element")
+
+    def wake(self) -> None:
+        self.calls.append("wake")
+
+    def set_consumed(self, count: float) -> None:
+        self.calls.append("set_consumed")
+
     def conclude(self, conclusion: Conclusion) -> None:
         self.calls.append("conclude")
 

@@ -102,6 +102,8 @@ def run(
         ("write('t.csv', 'a+' if i else 'w')", "t.csv anew"),
         ("write('t.csv', 'w' if i == 1 else 'a')", "t.csv anew"),
         (SCRATCH, "then used the file in.txt"),
+        ("write('.in'); read('.in')", "then used the file .in"),
+        ("write('.tmp/in'); os.system('cat .tmp/in > /dev/null')", "then used the file .tmp/in"),
         (f"{SCRATCH}; os.remove('in.txt')", "then used the file in.txt"),
         (f"if i > 5: {SCRATCH}", "then used the file in.txt"),
         ("write('in.txt'); os.system('test -f in.txt')", "then used the file in.txt"),
@@ -141,6 +143,26 @@ def test_only_a_loop_needs_the_order_of_its_writes(body: str) -> None:
     assert status is Status.REFUSED and "without their order" in notes
     for kind in MAP, LoopKind("for", unordered=("out/t",)), LoopKind("for", unordered=("out",)):
         assert run(f"time.sleep(0.011); {body}", kind) == (Status.DONE, "")
+
+
+def test_a_hidden_file_needs_its_order_only_if_an_iteration_reads_it() -> None:
+    write(".count")
+    assert run("write('.count', 'r+')") == (Status.DONE, "")
+    assert run("write('.count', 'r+') if i < 7 else read('.count')")[0] is Status.REFUSED
+
+
+def test_a_hidden_folder_at_home_belongs_to_a_library(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert run("write('.keras/keras.json'); read('.keras/keras.json')") == (Status.DONE, "")
+
+
+@pytest.mark.parametrize("lock", ["t.lock", "other.lock"])
+def test_a_file_that_is_read_and_appended_under_its_own_lock_is_a_database(lock: str) -> None:
+    write("t")
+    status, _notes = run(f"read('t'); i == 5 or (write({lock!r}), write('t', 'a'))")
+    assert status is (Status.DONE if lock == "t.lock" else Status.REFUSED)
 
 
 def test_a_map_cannot_say_that_its_program_ignores_a_file() -> None:
@@ -266,7 +288,11 @@ def test_a_stop_does_not_keep_the_values_from_a_scratch_file() -> None:
         "write(f'{i % 2}.tmp'); read(f'{i % 2}.tmp')",
         "write(f'{i}.txt'); write(f'{i}.txt', 'a'); read(f'{i}.txt')",
         "if not os.path.exists('data'): write('data')\nread('data')",
-        "write('.tool/a'); write('.tool/a', 'a'); read('.tool/a')",
+        "write('.cache/a'); write('.cache/a', 'a'); read('.cache/a')",
+        "write('.progress'); os.path.exists('.progress')",
+        "write('.part'); os.rename('.part', f'{i}.csv')",
+        "write(f'.{i}'); read(f'.{i}')",
+        "write('.lock'); read('.lock')",
         "write('run.log', 'a'); write('a.lock')",
         "logging.FileHandler('messages.txt').close()",
         "if i == 3: write('failures.txt', 'a')",

@@ -500,13 +500,18 @@ SAMPLED = frozenset((*NodeSample.__annotations__, *_ONLY_FOR_HEAD)) - {"gpus"}
 
 
 class TaskReport(Reported):
-    """The metrics of the tasks of the node's clients. `skipped` counts the finished tasks without an event."""
+    """The metrics of the tasks of the node's clients. `skipped` counts the finished tasks without an event.
+
+    `number` counts the reports of a node. A report that `is_repeat` has only the counters of the first one.
+    """
 
     ran: list[Ran]
     owned: list[OwnerMetrics]
     ended: list[FinishedTask]
     skipped: Count
     running: list[RunningTask]
+    number: Count = 0
+    is_repeat: bool = False
 
 
 class WorkerSize(NamedTuple):

@@ -141,11 +141,14 @@ class LoopInputs:
                 known_code |= code
         return samples
 
-    def all_variables(self) -> list[dict[str, object]] | None:
+    def all_variables(self, hidden: Mapping[str, Sequence[object]] = {}) -> list[dict[str, object]] | None:
         """Return the variables of each input, or None if the inputs cannot be read ahead."""
         if isinstance(self.values, Iterator) and not self.are_fixed:
             return None
-        return list(map(self.target.bound, self._all()))
+        return [
+            self.target.bound(value) | {name: values[index] for name, values in hidden.items()}
+            for index, value in enumerate(self._all())
+        ]
 
     def _all(self) -> Iterable[object]:
         if not isinstance(self.values, Iterator):

@@ -24,15 +24,18 @@ from rustray._loops.compiler.sites import CellSites
 
 SLOW_S = 5.0
 SAMPLE_S = 0.2
+PLOT_LIBRARIES = "matplotlib", "seaborn", "plotly", "bokeh", "altair", "holoviews"
 
 
 class LineTimes:
     """Adds up the time of some lines, over any number of portions. It has no clock.
 
     `explain` returns the sentences for the number of a line. Lines with the same sentences count together.
+    Without `counts_drawing`, the time in which a line draws a figure is left out.
     """
 
-    def __init__(self, subject: str, explain: Callable[[int], str]) -> None:
+    def __init__(self, subject: str, explain: Callable[[int], str], *, counts_drawing: bool = True) -> None:
+        self.counts_drawing = counts_drawing
         self._subject = subject
         self._explain = explain
         self._seconds: dict[int, float] = defaultdict(float)
@@ -82,7 +85,9 @@ def watching(times: LineTimes, file: str, parallel_s: float) -> Iterator[None]:
             # The rhythm continues over the portions. Otherwise no sample would fall into a short one.
             is_last = has_ended.wait(SAMPLE_S - times.total_s % SAMPLE_S)
             line = _running_line(watched, file)
-            if note := times.sample(time.monotonic(), line, parallel_s):
+            if not times.counts_drawing and _is_drawing(watched):
+                times.begin(time.monotonic())
+            elif note := times.sample(time.monotonic(), line, parallel_s):
                 if shell is None:
                     print(f"rustray: {note}", file=sys.stderr)
                 else:  # the lines may have redirected the stream
@@ -96,6 +101,12 @@ def watching(times: LineTimes, file: str, parallel_s: float) -> Iterator[None]:
     finally:
         has_ended.set()
         thread.join()
+
+
+def _is_drawing(thread: int) -> bool:
+    frames = traceback.walk_stack(sys._current_frames().get(thread))
+    modules = (str(frame.f_globals.get("__name__")) for frame, _line in frames)
+    return any(module.partition(".")[0] in PLOT_LIBRARIES for module in modules)
 
 
 def _running_line(thread: int, file: str) -> int:
@@ -129,7 +140,7 @@ def other_lines(
                 return f"The slowest part begins in line {node.lineno}."
         return ""
 
-    return LineTimes("Other lines of this cell", functools.cache(explain))
+    return LineTimes("Other lines of this cell", functools.cache(explain), counts_drawing=False)
 
 
 def ordered_lines(advice: Mapping[int, str]) -> LineTimes:

@@ -30,6 +30,7 @@ class OrderedFiles:
         self._of_workers = of_workers
         self._later_uses = later_uses
         self.appended: set[str] = set()
+        self.uses: dict[int, Stamps] = {}  # of the ordered lines, by iteration
         # The first iteration whose ordered lines have done so, by path.
         self._written: dict[str, int] = {}
         self._read: dict[str, int] = {}
@@ -77,7 +78,8 @@ class OrderedFiles:
                 self._add_step(steps[number], files.stamps(has_unseen_writes=True))
 
     def _add_step(self, step: Step, stamps: Stamps) -> None:
-        for use, path in _files_in(stamps):
+        self.uses[step.iteration] = {**self.uses.get(step.iteration, {}), **stamps}
+        for use, path in files_in(stamps):
             if use is Use.APPENDED:
                 self.appended.add(path)
             if use in WRITES:
@@ -91,7 +93,7 @@ class OrderedFiles:
         """Raise LoopRefused if the ordered lines and the workers needed their plain order in a file."""
         writers: dict[str, set[int]] = defaultdict(set)
         for index, stamps in self._of_workers.items():
-            for use, path in _files_in(stamps):
+            for use, path in files_in(stamps):
                 if path in self._written and index > self._written[path]:
                     raise Rule.SHARED_FILE.error(
                         f"an ordered line has written the file {path}, but a later iteration had already used it in "
@@ -130,7 +132,7 @@ class OrderedFiles:
         return f"An ordered line has written the file {min(self._written)} on this computer, and not on the server."
 
 
-def _files_in(stamps: Stamps) -> Iterator[tuple[Use, str]]:
+def files_in(stamps: Stamps) -> Iterator[tuple[Use, str]]:
     """Leave out folders, the files of tools, and logs."""
     for (use, path), stamp in stamps.items():
         is_log = use is Use.APPENDED and path.endswith(".log")

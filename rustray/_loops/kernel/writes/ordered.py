@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import ast
 import copy
+import json
 import sys
 from collections.abc import Callable, Collection, Mapping
 from types import CodeType
 from typing import Any, NamedTuple
 
+from rustray._changes.agreement import Agreement
 from rustray._integrations import sklearn
 from rustray._loops.advice import earlier_iteration
 from rustray._loops.compiler.codegen import PATH_NAME
 from rustray._loops.kernel.writes.appended_files import AppendedFiles
 from rustray._loops.scratch import set_entries
 from rustray._loops.worker.file_order import LaterUses
-from rustray._maps.loops.rules import Rule
+from rustray._maps.loops.rules import Rule, differing_fills
 from rustray._values.watch import WatchedObject
 
 _ONCE = "__cell_once__"
@@ -87,6 +89,11 @@ class OrderedLines:
         self.show_output = show_output
         self.later_uses: dict[int, LaterUses] = {}
         self._ended_lines = 0
+        self._agreement = Agreement()
+
+    def agree(self, fills: str) -> None:
+        if place := self._agreement.add(json.loads(fills)):
+            raise differing_fills(place)
 
     def step(self) -> Step:
         return Step(self.index, self._ended_lines)

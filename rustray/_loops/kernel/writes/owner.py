@@ -120,6 +120,9 @@ class Writes:
             state.set_written(state.loop.written, is_writing=False)
         if status.phase is not Phase.EARLY:
             return False
+        if not all(map(self._is_ready, reversed(range(status.awaited_rows)))):
+            return False
+        status.awaited_rows = 0
         self._write_portion(replay)
         return self._is_ready(state.loop.written)
 
@@ -162,6 +165,7 @@ class Writes:
         state = self._state
         if state.report.status is Status.REFUSED:
             return
+        self._replay.status.awaited_rows = 0
         while self.on_rows():
             pass
         if state in self._replays.waiting() and is_complete(state):

@@ -63,12 +63,15 @@ class WriteState:
         What the user must change so that the loop writes early, or "" if it has never had to wait.
     has_failed
         Whether any write has raised an error, also if a later attempt has succeeded.
+    awaited_rows
+        Early writes begin when so many first iterations have finished. Until then, a refusal leaves no trace.
     """
 
     phase: Phase = Phase.EARLY
     needed_change: str = ""
     obstacle: Obstacle | None = None
     has_failed: bool = False
+    awaited_rows: int = 0
 
     @property
     def is_in_cell(self) -> bool:

@@ -19,6 +19,7 @@ from rustray._base.system.modules import imported
 from rustray._base.text import counted, quoted
 from rustray._cells.code.assigned_names import identifiers_in
 from rustray._cells.kernel.replays import PendingWrites
+from rustray._fingerprints.files.stamps import WRITES, Stamps
 from rustray._loops.compiler import guesses
 from rustray._loops.compiler.plan import LoopPlan
 from rustray._loops.kernel.inputs.loop_inputs import LoopInputs
@@ -37,6 +38,7 @@ from rustray._loops.worker.rows import holes_in
 from rustray._loops.worker.write_log import KERNEL_NAME
 from rustray._maps.loops.kind import loop_of
 from rustray._maps.loops.rules import Rule
+from rustray._maps.records import Refusal
 from rustray._maps.saved.interface import PlannedWrites
 from rustray._maps.state import MISSING, MapState
 from rustray._storage.durable.runs import Written
@@ -118,6 +120,12 @@ class Footprint:
         The number of first iterations that the latest attempt has passed.
     paths, appended
         The files that its ordered lines have written, and those to which they have appended.
+    uses
+        The files of each iteration, as far as they were observed. Those of the workers arrive at the end of the run.
+    observes_files
+        Whether `uses` must have the files of the ordered lines.
+    has_unreported
+        Whether refused iterations have written further files or rows.
     damaged
         The variables that a failed attempt has left with a part of the writes.
     before
@@ -133,11 +141,27 @@ class Footprint:
     iterations: int = 0
     paths: Collection[str] = ()
     appended: Collection[str] = ()
+    uses: dict[int, Stamps] = field(default_factory=dict)
+    observes_files: bool = False
+    has_unreported: bool = False
     damaged: Collection[str] = ()
     before: Written | None = None
     has_gap: bool = False
     files: AppendedFiles | None = None
     first_writes: FirstWrites | None = None
+
+    def add_files_of_workers(self, state: MapState) -> None:
+        for index, stamps in state.loop.files.items():
+            self.uses[index] = {**self.uses[index], **stamps} if index in self.uses else stamps
+        self.has_unreported = any(
+            isinstance(note, Refusal) and note.has_written for note in state.report.notes
+        )
+
+    @property
+    def has_written_files(self) -> bool:
+        return self.has_unreported or any(
+            use in WRITES for stamps in self.uses.values() for use, _path in stamps
+        )
 
 
 class Start(NamedTuple):
@@ -260,6 +284,7 @@ class RunWrites(PendingWrites, ABC):
         finally:
             self.footprint.paths = files.written
             self.footprint.appended = files.appended
+            self.footprint.uses = files.uses
             if is_last:
                 files.check()
 
@@ -481,7 +506,12 @@ class Replay(RunWrites):
         if not self.has_ordered_lines:
             return contextlib.nullcontext()
         may_append = not rows.state.is_success and self.plan.changes_rows
-        observes = bool(rows.state.loop.files) or self.start.is_on_server or may_append
+        observes = (
+            bool(rows.state.loop.files)
+            or self.start.is_on_server
+            or may_append
+            or self.footprint.observes_files
+        )
         return self._comparing_files(space, attempt, observes=observes, is_last=is_last)
 
     @contextlib.contextmanager

@@ -27,7 +27,7 @@ from rustray._maps.saved.entries import SavedElement
 from rustray._maps.saved.interface import HitNote, Identity
 from rustray._maps.saved.lookup.cached_values import CachedValues
 from rustray._maps.saved.lookup.describer import ChunkInputs
-from rustray._maps.saved.lookup.map_values import UNSEEN, SavedMapValues
+from rustray._maps.saved.lookup.map_values import SavedMapValues
 from rustray._maps.saved.writing.cache import noting
 from rustray._maps.saved.writing.cell_results import CellHit, CellSummary
 from rustray._storage.durable.access import in_store
@@ -114,8 +114,6 @@ class SavedCellValues(SavedMapValues):
         if ignored := self.subject.ignore.names:
             line += f" Not compared: {', '.join(f'`{name}`' for name in ignored)}."
         self._notes_of_hit = [HitNote(line)]
-        if any(earlier.manifest.may_miss_files for earlier in cached.manifests.continued.values()):
-            self._notes_of_hit.append(UNSEEN.format(option=self._lookup.depends_on_option))
         self._lookup.note_lost_rows(cached.manifests, record)
         compared = self._seeds()
         outcome = Outcome(

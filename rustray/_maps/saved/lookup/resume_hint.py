@@ -44,7 +44,7 @@ def resume_hint(
         option = "--resume" if state.layout.is_cell else "resume=True"
         advice.append(f"To compute only the rest, run it again with {option}.")
         attempt = Attempt(
-            resumes=resumes, keeps_errors=state.layout.keeps_errors, has_failed_element=bool(state.errors)
+            resumes=resumes, keeps_errors=state.layout.keeps_errors, has_failed_element=bool(state.failed)
         )
         if can_be_repair(attempt):
             advice[-1] += " You may edit the code first."

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.metrics.task_events import FinishedTask, RunningTask
+from rustray._base.model.rows import NODE_LEFT
 from rustray._base.wire.messages import queries
-from rustray._base.wire.messages.client_node import Answer, Ask
+from rustray._base.wire.messages.client_node import Answer, Ask, TasksOwned
 from rustray._base.wire.messages.node_head import (
     Gather,
     Gathered,
@@ -17,8 +19,9 @@ from rustray._base.wire.messages.node_head import (
     TaskReport,
     ToClient,
 )
-from rustray._cluster.head.metrics import RecentSamples
+from rustray._cluster.head.metrics import History, RecentSamples
 from rustray._cluster.head.queries import NODES_ANSWER_S, QUICK_ANSWER_S
+from rustray._cluster.node.metrics import MetricsCollector
 from tests.support.head import DRIVER, GIB, Bench, ask_head, node_spec, to_clients
 from tests.support.metrics import SCHEDULED, owned, ran, sample
 
@@ -236,3 +239,31 @@ def test_the_count_of_finished_tasks_outlasts_nodes_and_leaders() -> None:
     second.become_leader()
     second.add("a", sample(5, newly_finished=1), lambda: SCHEDULED)
     assert [row["finished"] for row in second.since(0.0)] == [0, 10, 11]
+
+
+def test_a_new_leader_counts_each_report_once() -> None:
+    node = MetricsCollector(Mock(workers={}))
+    old, new = Bench(), Bench()
+    histories = History(), History()
+    for bench, history in zip((old, new), histories, strict=True):
+        bench.head.metrics.functions, bench.head.metrics._counted = history.functions, history.counted
+    for count in 100, 14, 6:
+        node.on_tasks_owned(TasksOwned([owned(failed=count)]), DRIVER)
+        report = node.take()
+        if count != 6:  # this one goes to a leader that has just died
+            old.head.metrics.on_task_report(report, "n1")
+        if count == 100:  # its last message to the other heads
+            histories[1].apply(histories[0].changes())
+    for _join in range(2):
+        for report in node.repeats():
+            new.head.metrics.on_task_report(report, "n1")
+        assert histories[1].functions.rows()[0]["failed"] == 120
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_a_dismissed_node_is_not_lost(is_noticed: bool) -> None:
+    bench = two_nodes()
+    if is_noticed:
+        bench.head.members.on_node_lost("n2", "its connection has closed")
+    ask(bench, queries.DismissNodes(["n2", "unknown"]))
+    assert [(row["name"], row["cause"]) for row in ask(bench, queries.ListGoneNodes())] == [("n2", NODE_LEFT)]

@@ -314,14 +314,15 @@ def test_worker_with_many_functions_keeps_few_and_reports_all() -> None:
 
 def test_answer_counts_for_all_its_tasks() -> None:
     metrics = TaskMetrics()
-    first: Any = SimpleNamespace(submitted=10.0)
+    first: Any = SimpleNamespace(submitted=10.0, number=7, thread=1)
     metrics.answered(first, 5, elapsed=0.5, now=12.5)
     metrics.retried += 1
-    (taken,) = metrics.take("f")
+    (taken,) = metrics.take("f", "{} {}".format)
+    assert taken.caller == "7 1"
     ((at, times),) = taken.waits.items()
     assert SECONDS[at - 1] < 2.0 <= SECONDS[at] or SECONDS[at] >= 2.0 > SECONDS[at - 1]
     assert (times, taken.waited, taken.failed, taken.cancelled, taken.retried) == (5, 10.0, 0, 0, 1)
-    assert metrics.take("f") == []
+    assert metrics.take("f", "{} {}".format) == []
 
 
 def test_counting_takes_less_than_a_microsecond_per_task() -> None:

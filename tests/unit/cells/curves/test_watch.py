@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import sys
 import textwrap
 import weakref
+from collections import deque
 from typing import Any
 
 import numpy as np
@@ -13,6 +15,7 @@ import pytest
 
 from rustray._base.model.previews import MAX_CURVES
 from rustray._base.wire.messages.tasks import Curves
+from rustray._cells.curves import readings
 from rustray._cells.curves.points import BUCKETS
 from rustray._cells.curves.watch import NUMBERS_PER_SCAN, CurveWatch
 from rustray._worker.stacks import stack_of
@@ -30,12 +33,19 @@ def watched(source: str, **variables: Any) -> Curves:
         sent.append(watch.scan(stack[first:]) or sent[-1])
 
     space["scan"] = scan
-    exec(compile(textwrap.dedent(source), "Cell In[1]", "exec"), space)
-    return watch.scan([]) or sent[-1]
+    with contextlib.closing(watch):
+        exec(compile(textwrap.dedent(source), "Cell In[1]", "exec"), space)
+    return watch.scan([], is_last=True) or sent[-1]
 
 
 LOSSES = [(step, 1 / (1 + step)) for step in range(6)]
 STYLES = {
+    "added": "added = []\nfor step in range(6):\n    added = added + [1 / (1 + step)]; scan()",
+    "queue": """
+        import collections
+        queue = collections.deque()
+        for step in range(6):
+            queue.append(1 / (1 + step)); scan()""",
     "losses": "losses = []\nfor step in range(6):\n    losses.append(1 / (1 + step)); scan()",
     "local": """
         def train():
@@ -140,7 +150,58 @@ def test_a_curve_follows_a_list_that_is_changed_in_other_ways(change: str) -> No
     seen: list[float] = []
     source = f"xs = []\nscan()\nxs += [4.5, 3.5, 2.5, 1.5]\nscan()\n{change}\nscan()\nxs += [7.5, 8.5]"
     curves = watched(f"{source}\nkeep(xs)", keep=seen.extend)
-    assert curves.points["xs"] == list(enumerate(seen))
+    assert next(iter(curves.points.values())) == list(enumerate(seen))
+    assert len(curves.points) == (2 if change in ("xs = []", "xs.clear()") else 1)
+
+
+@pytest.mark.parametrize("result", ["None", "losses"])
+def test_each_fold_has_a_curve_even_if_no_scan_falls_into_it(result: str) -> None:
+    source = f"""
+        def train(fold, scans):
+            losses = []
+            for step in range(4):
+                losses.append(fold + step / 8)
+                if scans: scan()
+            return {result}
+        for fold in range(3):
+            last = train(fold, scans=fold < 2)"""
+    folds = [[(step, fold + step / 8) for step in range(4)] for fold in (2, 1, 0)]
+    names = ["losses (newest)", "losses (2nd newest)", "losses (3rd newest)"]
+    assert list(watched(source).points.items()) == list(zip(names, folds, strict=True))
+    assert sys.monitoring.get_tool(3) is None
+
+
+def test_a_list_that_some_scans_miss_stays_one_curve() -> None:
+    source = """
+        def epoch(losses):
+            for step in range(3):
+                losses.append(step / 2); scan()
+        hidden = ([],)
+        for _ in range(2):
+            epoch(hidden[0]); scan()"""
+    assert {name: len(points) for name, points in watched(source).points.items()} == {"losses": 6}
+
+
+def test_a_list_that_is_only_replaced_gets_no_curve() -> None:
+    source = """
+        import random
+        data, rng = [step / 7 for step in range(1000)], random.Random(1)
+        for step in range(40):
+            batch = rng.sample(data, 2 + step); batch = rng.sample(data, 2 + step); scan()"""
+    assert watched(source).points == {}
+
+
+def test_a_rising_count_is_a_result() -> None:
+    source = """
+        rows = []
+        for step in range(6):
+            rows.append({"epoch": step // 2, "size": 32, "correct": 3 * step}); scan()"""
+    assert list(watched(source).points) == ["rows['correct']"]
+
+
+def test_a_full_deque_shows_its_present_items() -> None:
+    source = "recent = deque([0.5] * 3, maxlen=3)\nfor step in range(9):\n    recent.append(step / 2); scan()"
+    assert watched(source, deque=deque).points == {"recent": [(0, 3.0), (1, 3.5), (2, 4.0)]}
 
 
 def test_two_lists_with_one_name_stay_apart() -> None:
@@ -178,12 +239,52 @@ def test_a_scan_runs_no_code_of_the_user() -> None:
     assert calls == []
 
 
-def test_a_tensor_on_a_gpu_is_not_read() -> None:
-    reads = []
-    members = {"__module__": "torch", "is_cpu": False, "shape": (), "tolist": lambda _self: reads.append(1)}
-    source = "losses = []\nfor _ in range(3):\n    losses.append(Tensor()); scan()"
-    assert watched(source, Tensor=type("Tensor", (), members)).points == {}
-    assert reads == []
+class Tensor:
+    """A number on a GPU. Its `tolist` would wait for that GPU, so it has none."""
+
+    __module__ = "torch"
+    is_cpu, is_cuda, shape, ndim = False, True, (), 0
+
+    def __init__(self, number: float) -> None:
+        self.number = number
+
+
+class LateCopy:
+    """Stands for `ScalarCopy` on a busy GPU: its numbers arrive at the third look."""
+
+    waits = 0
+
+    def __init__(self, scalars: list[Tensor]) -> None:
+        self._numbers = [scalar.number for scalar in scalars]
+        self._looks = 0
+
+    def numbers(self, *, may_wait: bool) -> list[float] | None:
+        self._looks += 1
+        LateCopy.waits += may_wait
+        return self._numbers if may_wait or self._looks >= 3 else None
+
+
+@pytest.mark.parametrize(
+    ("item", "name"),
+    [("loss", "losses"), ("{'loss': loss}", "losses['loss']"), ("(step, loss)", "losses[:, 1]")],
+)
+@pytest.mark.parametrize("later_scans", [0, 12])
+def test_numbers_on_a_gpu_arrive_without_a_wait_in_the_running_cell(
+    monkeypatch: pytest.MonkeyPatch, item: str, name: str, later_scans: int
+) -> None:
+    monkeypatch.setattr(readings, "ScalarCopy", LateCopy)
+    monkeypatch.setattr(LateCopy, "waits", 0)
+    source = f"""
+        def train():
+            losses = []
+            for step in range(6):
+                loss = Tensor(1 / (1 + step))
+                losses.append({item}); scan()
+        train()
+        for _ in range({later_scans}):
+            scan()
+        assert LateCopy.waits == 0"""
+    assert watched(source, Tensor=Tensor, LateCopy=LateCopy).points == {name: LOSSES}
 
 
 def test_a_scan_keeps_no_deleted_variable_alive() -> None:
