@@ -424,7 +424,7 @@ def look_up(session: Session, ask: Callable[[], FoundActor], new: bytes = b"") -
     """
     session.objects.settle_drops()
     while (found := ask()).actor != new:
-        needs_no_hold = found.handle.get("detached") or not session.backend.is_native
+        needs_no_hold = found.handle.get("detached") or not session.backend.has_head
         handle = ActorHandle.of(session, *found, weak=needs_no_hold)
         handle.__dict__["_was_found"] = True
         if needs_no_hold or session.actors.is_held(handle._entry):
@@ -642,7 +642,7 @@ class ActorHandle(Generic[T_co]):
     def _has_new_methods(self) -> bool:
         """Ask the head for the methods of an actor whose cell another process may have edited."""
         before = self._channel.methods
-        can_be_edited = self._handle.get("edition") and self._session.backend.is_native
+        can_be_edited = self._handle.get("edition") and self._session.backend.can_inspect
         if can_be_edited and (handle := self._session.requests.query(DescribeActor(self._entry.id))):
             self._channel.methods = methods_of(handle)
         return self._channel.methods != before

@@ -74,7 +74,7 @@ def debug(error: BaseException | ObjectRef | MapResults[object]) -> None:
         raise OptionError(
             f"debug() needs the exception of a failed task, or its ref, but got {type_text(error)}."
         )
-    if not session.backend.is_native:
+    if not session.backend.can_inspect:
         raise UnsupportedError("Ray and Dask workers keep no frames for a debugger. Use %xmode Verbose.")
     name = (failed.callers[-1] if failed.callers else failed).function_name
     repeat = failed._repeat or session.cell_repeats.get(name)

@@ -73,7 +73,7 @@ def peek(target: Any, expression: str) -> Any:
     >>> rustray.peek(trainer, "self.optimizer.param_groups[0].update(lr=1e-4)")
     """
     session = current()
-    if not session.backend.is_native:
+    if not session.backend.can_inspect:
         raise UnsupportedError(
             "peek() needs a cluster of RustRay. On Ray and Dask, let the code report its values."
         )

@@ -2,10 +2,10 @@
 
 A `Session` owns objects, tasks, arguments, streams, retries and cancellation on every cluster. Its `Backend` finds
 workers, stores large values, and answers queries. `_client.node_backend` is the backend of RustRay's own clusters, and
-`engines.backend` the backend of Ray and Dask.
+`_engines.backend` the backend of Ray and Dask.
 
-Code above the seam works on every cluster, because it uses only `Backend`, `Target`, `Runner` and the states of a
-`Task`.
+Code above the seam uses only `Backend`, `Target`, `Runner` and the states of a `Task`. Where it must differ between
+clusters, it reads a fact of the backend, such as `has_store`.
 """
 
 from __future__ import annotations
@@ -30,11 +30,27 @@ if TYPE_CHECKING:
 class Backend(Protocol):
     """The cluster of one session. Any thread may call the methods.
 
-    `is_native` is True for RustRay's own clusters. Their workers import the driver's modules from files, and they can
-    host the cell server of a notebook.
+    The attributes are the facts in which clusters differ. Code asks for the fact that it depends on.
     """
 
-    is_native: bool
+    name: str
+    """The kind of cluster in messages: "RustRay", "Ray" or "Dask"."""
+    has_head: bool
+    """A head knows the actors and runs of all programs, and keeps named values and `rustray.kv`."""
+    has_nodes: bool
+    """Each machine runs a node of RustRay, with an id, labels and a folder. Clients have a socket to their node."""
+    has_leases: bool
+    """Our scheduler lends workers to the client. So the client alone decides when a task runs, stops or runs again."""
+    has_store: bool
+    """Large values are in shared memory, where reading them or passing them on costs no copy."""
+    owns_workers: bool
+    """RustRay starts, limits and ends the worker processes. Each actor has its own process."""
+    shares_files: bool
+    """Workers import the driver's modules from files. On its machine, they are known to use its folder."""
+    outlives_kernel: bool
+    """The cluster hosts the cell server, so the runs of a notebook continue after its kernel has ended."""
+    can_inspect: bool
+    """A worker can be reached while it runs: for `peek`, `debug`, curves and the repair of an actor."""
 
     def open_store(self, session: Session) -> Store:
         """Return the store for large values. The session's `objects` and `requests` already exist."""

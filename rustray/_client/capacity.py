@@ -20,6 +20,6 @@ def nodes_with_cpus() -> dict[str, str]:
 
     While no node offers CPUs, the work waits, and a launcher starts one job for it. The selector is empty on engines.
     """
-    if auto_init().backend.is_native:
+    if auto_init().backend.has_nodes:
         return {HAS_CPUS: YES}
     return {}

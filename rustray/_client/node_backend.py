@@ -49,7 +49,15 @@ class NodeBackend:
         Returns how errors name the node. It gets the id of the node.
     """
 
-    is_native = True
+    name = "RustRay"
+    has_head = True
+    has_nodes = True
+    has_leases = True
+    has_store = True
+    owns_workers = True
+    shares_files = True
+    outlives_kernel = True
+    can_inspect = True
 
     def __init__(
         self,

@@ -379,7 +379,7 @@ def show(panels: list[str]) -> Dashboard:
     session = current()
     is_overview = panels in ([], [OVERVIEW])
     if is_overview:
-        panels = [name for name in IN_OVERVIEW if session.backend.is_native or PANELS[name].is_on_engines]
+        panels = [name for name in IN_OVERVIEW if session.backend.has_head or PANELS[name].is_on_engines]
     return _updater_of(session).add(panels, is_overview=is_overview)
 
 

@@ -32,7 +32,9 @@ def wait_after_last_cell(result: ExecutionResult | None) -> None:
     session = current_or_none()
     if result is None or not result.success or session is None or not is_batch_run():
         return
-    if session.backend.is_native and not has_own_cluster(session):  # there, the work continues and is saved
+    if session.backend.outlives_kernel and not has_own_cluster(
+        session
+    ):  # there, the work continues and is saved
         return
     shell = running_shell()
     states = [*(cell.state for cell in waiting_table(shell.user_ns).background()), *background_maps]

@@ -82,7 +82,7 @@ class PoolProcess:
         self._argv = argv
         self._variables = WorkerVariables(is_like_loky=is_like_loky, in_actor=True)
         # On Dask, an actor shares a process with other work.
-        self._has_own_process = current().backend.is_native
+        self._has_own_process = current().backend.owns_workers
         if self._has_own_process:
             name_process(name, number)
 

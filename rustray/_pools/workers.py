@@ -238,7 +238,7 @@ class ActorWorkers(Workers):
         )
         actor = self._context.run(create)
         idle = self._idle  # the callback must not keep the pool alive
-        if self._session.backend.is_native:
+        if self._session.backend.owns_workers:
             self._placed[actor] = actor.__ray_ready__.remote()
         self.started[actor] = actor.start.remote(self._initializer)
         # An actor takes no call before it has started, because its resources may never be free.
@@ -340,7 +340,7 @@ class ActorWorkers(Workers):
         except KeyboardInterrupt:
             self.interrupt()  # Ctrl-C also reaches the processes of a standard pool
             raise
-        if not self._session.backend.is_native:  # Ray and Dask do not report the end of a process
+        if not self._session.backend.owns_workers:  # Ray and Dask do not report the end of a process
             return
         deadline = time.monotonic() + EXIT_S
         pause_s = EXIT_POLL_S

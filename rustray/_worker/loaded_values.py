@@ -265,5 +265,5 @@ def free_values(labels: set[bytes] | None = None) -> None:
 
 def _report() -> None:
     session = current_or_none()
-    if session is not None and session.is_worker and session.backend.is_native:
+    if session is not None and session.is_worker and session.backend.has_nodes:
         session.send(ValuesLoaded(list(_loaded)))

@@ -191,7 +191,7 @@ def watching_curves(space: dict[str, Any]) -> Iterator[None]:
                 due = time.monotonic() + SCAN_S
                 send(stack_of(frame_of(thread)))
 
-    if not session.backend.is_native:
+    if not session.backend.can_inspect:
         yield
         return
     try:

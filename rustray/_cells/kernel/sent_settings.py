@@ -194,7 +194,7 @@ def _line_for(setting: Setting, is_only_here: Callable[[], bool]) -> SettingLine
 
 def _is_only_here(session: Session) -> bool:
     """Return whether all workers are on this machine, and no other machine can join."""
-    if not session.backend.is_native or session.info.get("on_gateway"):
+    if not session.backend.has_nodes or session.info.get("on_gateway"):
         return False
     return all(
         row.get("hostname") == os.uname().nodename

@@ -212,7 +212,7 @@ def close(name: str, namespace: str = "") -> None:
 def variables_by_workspace() -> dict[str, set[str]]:
     """Return the names of the variables in each workspace of this namespace."""
     variables: dict[str, set[str]] = {}
-    if current().backend.is_native:
+    if current().backend.has_head:
         for key in kv.keys(WORKSPACE_PREFIX):
             workspace, _slash, rank = key.removeprefix(WORKSPACE_PREFIX).partition("/")
             names = variables.setdefault(workspace, set())
@@ -232,7 +232,7 @@ def names_in(namespace: str) -> list[str]:
 
 def prepare(name: str, given: Options) -> Prepared:
     """Start what is missing of a workspace, and wait until its earlier runs have ended."""
-    if not auto_init().backend.is_native:
+    if not auto_init().backend.has_head:
         raise UnsupportedError(
             "Workspaces need a cluster of RustRay. On Ray and Dask, keep state in an actor."
         )

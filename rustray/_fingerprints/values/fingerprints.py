@@ -296,7 +296,7 @@ def _add_settings(hasher: PartHasher, settings: Mapping[str, Settings]) -> None:
 
 def _is_on_dask() -> bool:
     session = current_or_none()
-    return session is not None and not session.backend.is_native and session.info["node"] == "Dask"
+    return session is not None and session.backend.name == "Dask"
 
 
 def _add_process_context(hasher: PartHasher, options: TaskOptions) -> None:

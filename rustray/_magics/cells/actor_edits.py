@@ -102,7 +102,7 @@ def _send(
 ) -> None:
     session = handle._session
     channel = handle._channel
-    if not session.backend.is_native:
+    if not session.backend.can_inspect:
         raise UnsupportedError("on Ray and Dask, an actor keeps its code")
     spec = _edited_handle(handle._handle, new)
     while (actor := explain(handle)).state != "alive":

@@ -81,7 +81,7 @@ def stop_old_actor(
             core.wait([argument])
             if error_of(argument):
                 core.get(argument)
-    if old._session.backend.is_native:  # an engine does not let its processes close their files
+    if old._session.backend.owns_workers:  # an engine does not let its processes close their files
         core.wait([dismiss_error(old.__ray_terminate__.remote("its cell has replaced it"))], timeout=EXIT_S)
     core.kill(old)
     print(f"rustray: Stopped the old actor in `{variable}` to make room for the new one. Its state is lost.")

@@ -82,7 +82,7 @@ def run_cell(
         identity = cell_identity(options.name, content, cell.input.variables)
         check_duplicates(session, identity, inputs, is_blocking=block)
     card = _new_card(cell)
-    card.has_one_cpu = has_default_cpus and not block and session.backend.is_native
+    card.has_one_cpu = has_default_cpus and not block and session.backend.owns_workers
     card.shows_sentences = task_options.cache and not block
     received = frozenset(cell.input.variables).union(*(waiting.names for waiting in cell.input.waiting))
     if ranks is None:
@@ -180,7 +180,7 @@ def _returning_work(
     cell.input.rules = ReturnRules(
         cell.code.targets,
         only,
-        node=node_of(session.client) if session.backend.is_native else NO_NODE,
+        node=node_of(session.client) if session.backend.has_nodes else NO_NODE,
         free_bytes=free,
         remote_bytes=min(free, REMOTE_BYTES),
         cache=cache_rules,

@@ -38,7 +38,7 @@ def adopt(notebook: str) -> None:
         return
     # A session cannot change its namespace.
     must_reconnect = (
-        is_initialized() and current().backend.is_native and current().info["namespace"] == old_id
+        is_initialized() and current().backend.outlives_kernel and current().info["namespace"] == old_id
     )
     if must_reconnect:
         _check_idle(current())

@@ -128,7 +128,7 @@ def attach() -> Attached:
                 _bind_cell(shell, cell.background)
             elif cell.value is not None:
                 _bind_map(shell, cell.card.state)
-    if found or not notebook_session().backend.is_native:
+    if found or not notebook_session().backend.outlives_kernel:
         return Attached(attached)
     return Attached({}, _other_clusters(), adoption_hint("runs of an earlier kernel", _has_cells))
 

@@ -117,7 +117,7 @@ def init(  # noqa: C901 (one branch for each way to find a cluster)
         _compare_cpus(name, num_cpus)
     if is_previous:
         print("This is the cluster of an earlier kernel. To get its results: %rustray attach")
-    elif notebook and (chosen or name) and current().backend.is_native:
+    elif notebook and (chosen or name) and current().backend.outlives_kernel:
         # This is only a hint, and `attach` reports the error.
         with contextlib.suppress(RustRayError, OSError):
             _name_earlier_runs(current(), notebook, is_ssh=bool(chosen and discovery.ssh_address(chosen)))
@@ -237,9 +237,9 @@ def _print_connection(duration: float, cluster: Cluster | None) -> None:
     on_cluster = "" if cluster is None else f" on cluster {cluster.name}"
     if cluster is not None and cluster.address.startswith(discovery.SSH):
         on_cluster = f" on {_server_of(cluster.address)}"
-    is_on_engine = not current().backend.is_native
+    is_on_engine = not current().backend.has_nodes
     if is_on_engine:
-        on_cluster = f" on {current().info['node']}"
+        on_cluster = f" on {current().backend.name}"
     if any(node["Alive"] for node in core.nodes()):
         cpus = core.cluster_resources().get("CPU", 0)
         cores = f"{cpus:g} CPU{'' if cpus == 1 else 's'}"

@@ -139,7 +139,7 @@ class AsyncTasks(BatchTasks):
         return time.monotonic() - max(host.ready_at, host.calls[batch])
 
     def stop(self, unfinished: int) -> Stopped:
-        if self._session.backend.is_native:
+        if self._session.backend.owns_workers:
             stopped = super().stop(unfinished)
             # `close` kills the hosts of the remaining calls.
             return dataclasses.replace(stopped, killed=stopped.left, left=0)

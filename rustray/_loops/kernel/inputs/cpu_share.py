@@ -48,7 +48,7 @@ def cpu_share(
 
 def with_cpu_share(session: Session, options: TaskOptions, inputs: int | None) -> TaskOptions:
     """Return the options for the iterations of a blocking loop without `--num-cpus`."""
-    if not inputs or inputs > MAX_INPUTS or not session.backend.is_native:
+    if not inputs or inputs > MAX_INPUTS or not session.backend.has_nodes:
         return options
     if options.label_selector or options.scheduling_strategy:
         return options

@@ -23,7 +23,7 @@ from rustray._pickling import serialize_code
 
 def works_in_copy(session: Session, options: TaskOptions) -> bool:
     """Return whether tasks may work in copies of the driver's folder."""
-    if "working_dir" in (options.runtime_env or {}) or not session.backend.is_native:
+    if "working_dir" in (options.runtime_env or {}) or not session.backend.shares_files:
         return True
     has_copy = (session.info.get("runtime_env") or {}).get("cwd")
     has_machines = session.project.state is not None or session.info.get("on_gateway")
@@ -123,7 +123,7 @@ def file_access(
     `folder` is the driver's working directory, if the driver is another process. `is_copy` means that the tasks may
     work in copies of that folder.
     """
-    if session.backend.is_native and not is_copy:
+    if session.backend.shares_files and not is_copy:
         return LocalAccess(folder)
     return RemoteAccess(session, options, environment, changes, is_copy=is_copy, scope=scope)
 
