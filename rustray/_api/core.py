@@ -77,6 +77,10 @@ def remote(*args: object, **options: object) -> object:
         "DEFAULT", "SPREAD" or a strategy from `rustray.util.scheduling_strategies`.
     label_selector
         Labels that the node must have, such as {"zone": "a"} or {"zone": "!a"}.
+    fallback_strategy
+        Further choices if no node has these labels, such as [{"label_selector": {"zone": "b"}}].
+    accelerator_type
+        Use only nodes with this model of GPU: see `rustray.util.accelerators`.
     max_concurrency
         The number of tasks of a function that may run at a time. For an actor, the number of calls at a time: 1 by
         default, or 1000 for a class with async methods.
@@ -92,6 +96,8 @@ def remote(*args: object, **options: object) -> object:
         For functions: also retry the task if it raises an exception: True, or a list of exception types.
     timeout
         For functions: seconds that each task may run. Then it is stopped, and `get` raises TaskTimeoutError.
+    max_calls
+        For functions: end the worker after this many calls, to free memory that a library has leaked.
     preemptible
         For functions: whether this task may be suspended, and may share its CPUs with quick tasks; True by default.
     replicas

@@ -19,6 +19,7 @@ from rustray._cells.options import ACTOR, REMOTE
 from rustray._magics.commands.line_magic import RUSTRAY
 from rustray._maps.driver.options import MapOptions
 from rustray.util import state
+from tests.support.manual import usage
 
 DOCS = (Path(__file__).parents[3] / "docs" / "reference.md").read_text(encoding="utf-8")
 EQUIVALENTS = {
@@ -39,13 +40,6 @@ def tables(section: str) -> list[list[list[str]]]:
 
 def flags(cell: str) -> list[str]:
     return re.findall(r"(?<![\w-])--?[a-z][\w-]*", cell)
-
-
-def usage(name: str, command: Parser) -> str:
-    """The command with its positional arguments, as "stop [NAME]"."""
-    forms = {None: "{}", "?": "[{}]", "*": "[{} ...]", "+": "{} ..."}
-    arguments = [forms[action.nargs].format(action.metavar) for action in command.positionals]  # type: ignore[index]
-    return " ".join([name, *arguments])
 
 
 def test_commands_and_their_options() -> None:
