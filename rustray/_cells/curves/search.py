@@ -7,10 +7,10 @@ import gc
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
-from types import FrameType, FunctionType, MemberDescriptorType, ModuleType
+from types import CodeType, FrameType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
-from rustray._base.errors.task_error import is_rustray_file, is_standard_file
+from rustray._base.errors.task_error import is_own_file, is_rustray_file, is_standard_file
 from rustray._worker.stacks import is_own, locals_of
 
 MAX_VISITS = 1000
@@ -49,6 +49,18 @@ def find_lists(space: dict[str, Any], stack: Sequence[FrameType]) -> Iterator[tu
         else:
             continue
         queue += [(name + suffix, part, depth + 1) for suffix, part in parts]
+
+
+def find_own_code(space: dict[str, Any], stack: Sequence[FrameType]) -> set[CodeType]:
+    """Return the user's running code, with the functions and the methods of the variables that it can reach."""
+    frames = list(filter(is_own, stack))[:MAX_FRAMES]
+    members = [value for _name, value in islice(_roots(space, frames), MAX_VISITS)]
+    kinds = {id(base): base for value in members for base in type(value).__mro__}
+    for kind in kinds.values():
+        if vars(kind).get("__module__") == "__main__":
+            members += vars(kind).values()
+    codes = {member.__code__ for member in members if type(member) is FunctionType}
+    return {frame.f_code for frame in frames} | {code for code in codes if is_own_file(code.co_filename)}
 
 
 def _is_plumbing(file: str) -> bool:

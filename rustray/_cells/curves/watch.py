@@ -15,11 +15,11 @@ from typing import Any
 
 from rustray._base.model.previews import MAX_CURVES
 from rustray._base.wire.messages.tasks import Curves
+from rustray._cells.curves.endings import EndingWatch
 from rustray._cells.curves.growing_list import GrowingList
 from rustray._cells.curves.growth import Sighting
 from rustray._cells.curves.points import Points, numbers_in
-from rustray._cells.curves.returns import ReturnWatch
-from rustray._cells.curves.search import Items, find_lists
+from rustray._cells.curves.search import Items, find_lists, find_own_code
 from rustray._client.session import current
 from rustray._maps.preview.cells import shortened
 from rustray._worker.channel import running
@@ -33,7 +33,10 @@ NUMBERS_PER_SCAN = 40_000
 """Reading this many plain numbers takes at most 0.5 % of `SCAN_S`."""
 MAX_FILLINGS = 10
 """Of a list that is filled several times, as for each fold, this many curves are kept."""
-_AGES = {0: "newest", 1: "2nd newest", 2: "3rd newest"}
+
+
+def _age_label(age: int) -> str:
+    return {0: "newest", 1: "2nd newest", 2: "3rd newest"}.get(age, f"{age + 1}th newest")
 
 
 class CurveWatch:
@@ -52,24 +55,24 @@ class CurveWatch:
         self._on_gpu: list[GrowingList] = []  # ended lists whose last numbers have not arrived yet
         self._returned: list[tuple[str, Items]] = []
         self._returns_left = MAX_FILLINGS  # until the next scan
-        self._returns = ReturnWatch(self._on_return)
+        # By id: a list, and a copy of each filling that it has lost since the last scan.
+        self._emptied: dict[int, tuple[Items, deque[Items]]] = {}
+        self._endings = EndingWatch(self._on_return, self._on_clear, self._on_slice)
         self._curves = Curves({}, is_partial=False)
 
     def close(self) -> None:
-        self._returns.close()
+        self._endings.close()
 
     def scan(self, stack: Sequence[FrameType], *, is_last: bool = False) -> Curves | None:
         """Return all curves, or None if nothing has changed. `is_last`: the cell has ended."""
         returned, self._returned = self._returned, []
         self._returns_left = MAX_FILLINGS
         present = {id(items): (name, items) for name, items in find_lists(self._space, stack)}
-        ended = self._on_gpu + [self._growing.pop(key) for key in self._ended_ids(present)]
+        ended = self._on_gpu + self._end_emptied(present)
+        ended += [self._growing.pop(key) for key in self._ended_ids(present)]
         for name, items in returned:
-            if all(growing.items is not items for growing in (*ended, *self._growing.values())):
-                with contextlib.suppress(Exception):  # see `_read`
-                    self._add(name, items, ended)
-                    if id(items) not in present and id(items) in self._growing:
-                        ended.append(self._growing.pop(id(items)))
+            with contextlib.suppress(Exception):  # see `_read`
+                self._add_returned(name, items, ended, is_present=id(items) in present)
         sightings: dict[int | str, Sighting] = {}
         for key, (name, items) in present.items():
             with contextlib.suppress(Exception):
@@ -77,10 +80,41 @@ class CurveWatch:
                 if sighting := Sighting.of(items):
                     sightings[key] = sightings[name] = sighting
         self._sightings = sightings
-        self._watch_returns(stack)
+        if not is_last:
+            self._watch_endings(stack)
         curves = self._read([*ended, *self._growing.values()], is_last=is_last)
         self._on_gpu = [growing for growing in ended if growing.has_numbers_on_gpu]
         return curves
+
+    def _end_emptied(self, present: dict[int, tuple[str, Items]]) -> list[GrowingList]:
+        """Return the fillings that were emptied since the last scan. Each reads its last items from a copy."""
+        emptied, self._emptied = self._emptied, {}
+        ended = []
+        for key, (items, copies) in emptied.copy().items():
+            for copy in list(copies):
+                if key not in self._growing and key in present and key in self._sightings:
+                    self._begin_if_grown(present[key][0], items, copy)
+                if growing := self._growing.pop(key, None):
+                    growing.items = copy
+                    ended.append(growing)
+                    with contextlib.suppress(Exception):  # see `_read`
+                        self._begin(growing.name, items)
+        return ended
+
+    def _begin_if_grown(self, name: str, items: Items, copy: Items) -> None:
+        """Follow a list that only one scan has seen before it was emptied."""
+        sighting = self._sightings[id(items)]._replace(id=id(copy))
+        is_taken = any(growing.name == name for growing in self._growing.values())
+        with contextlib.suppress(Exception):  # see `_read`
+            if not is_taken and sighting.has_grown_into(copy) and numbers_in(copy[-1]):
+                self._begin(name, items)
+
+    def _add_returned(self, name: str, items: Items, ended: list[GrowingList], *, is_present: bool) -> None:
+        if any(growing.items is items for growing in (*ended, *self._growing.values())):
+            return
+        self._add(name, items, ended)
+        if not is_present and id(items) in self._growing:
+            ended.append(self._growing.pop(id(items)))
 
     def _ended_ids(self, present: dict[int, tuple[str, Items]]) -> list[int]:
         """Return the lists that are gone, or have passed their name to a new list, as after `last = train()`."""
@@ -95,7 +129,7 @@ class CurveWatch:
         if any(growing.items is items for growing in ended):
             return
         if growing := self._growing.get(id(items)):
-            if growing.was_emptied():
+            if growing.was_emptied() and id(items) not in self._emptied:  # the next scan takes that copy
                 self._begin(growing.name, items)
             return
         earlier = filter(None, (self._sightings.get(id(items)), self._sightings.get(name)))
@@ -127,17 +161,30 @@ class CurveWatch:
             self._fillings.setdefault(name, deque(maxlen=MAX_FILLINGS)).appendleft(growing.shown)
             self._newest[name] = Sighting.of(items)
 
-    def _watch_returns(self, stack: Sequence[FrameType]) -> None:
+    def _watch_endings(self, stack: Sequence[FrameType]) -> None:
         variables = {re.split(r"\W", growing.name)[0] for growing in self._growing.values()}
         for frame in filter(is_own, stack):
             if not variables.isdisjoint(frame.f_code.co_varnames + frame.f_code.co_cellvars):
-                self._returns.add(frame.f_code)
+                self._endings.watch_return(frame.f_code)
+        if self._sightings:
+            for code in find_own_code(self._space, stack):
+                self._endings.watch_emptying(code)
 
     def _on_return(self, frame: FrameType) -> None:
         if self._returns_left:  # a function may return very often
             self._returns_left -= 1
             lists = find_lists(locals_of(frame), [])
             self._returned += [(name, items) for name, items in lists if name in self._fillings]
+
+    def _on_clear(self, items: Items) -> None:
+        if items and (id(items) in self._growing or id(items) in self._sightings):
+            _items, copies = self._emptied.setdefault(id(items), (items, deque(maxlen=MAX_FILLINGS)))
+            copies.append(list(items))
+
+    def _on_slice(self, name: str) -> None:
+        for growing in list(self._growing.values()):
+            if growing.name.rpartition(".")[2] == name:
+                self._on_clear(growing.items)
 
     def _read(self, lists: list[GrowingList], *, is_last: bool) -> Curves | None:
         """A list that grows too fast is only sampled. The plots then say so."""
@@ -162,8 +209,10 @@ class CurveWatch:
         fillings = {name: list(filter(None, all_shown)) for name, all_shown in self._fillings.items()}
         for age in range(MAX_FILLINGS):
             for name, shown in fillings.items():
-                label = f" ({_AGES.get(age, f'{age + 1}th newest')})" if len(shown) > 1 else ""
-                for key, points in shown[age].items() if age < len(shown) else ():
+                if age >= len(shown):
+                    continue
+                label = f" ({_age_label(age)})" if len(shown) > 1 else ""
+                for key, points in shown[age].items():
                     yield shortened(name + key) + label, points
 
 

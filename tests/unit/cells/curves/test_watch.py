@@ -171,6 +171,56 @@ def test_each_fold_has_a_curve_even_if_no_scan_falls_into_it(result: str) -> Non
     assert sys.monitoring.get_tool(3) is None
 
 
+@pytest.mark.parametrize(
+    ("kind", "empty"),
+    [
+        ("list", "losses.clear()"),
+        ("deque", "losses.clear()"),
+        ("list", "del losses[:]"),
+        ("list", "losses[:] = []"),
+        ("list", "reset()"),
+        ("list", "log.reset()"),
+    ],
+)
+def test_an_emptied_list_keeps_the_items_that_no_scan_has_seen(empty: str, kind: str) -> None:
+    source = f"""
+        def reset():
+            losses.clear()
+        class Log:
+            def reset(self):
+                for one in [losses]: one.clear()
+        losses, log = {kind}(), Log()
+        for fold in range(3):
+            for step in range(6):
+                losses.append(fold + step / 8)
+                if fold == 0 and step < 3: scan()
+            {empty}"""
+    folds = [[(step, fold + step / 8) for step in range(6)] for fold in (2, 1, 0)]
+    names = ["losses (newest)", "losses (2nd newest)", "losses (3rd newest)"]
+    assert list(watched(source, deque=deque).points.items()) == list(zip(names, folds, strict=True))
+
+
+def test_a_list_that_is_emptied_after_its_first_scan_has_its_curve_also_in_a_later_cell() -> None:
+    def train(losses: list[float], scan: Any) -> None:
+        losses.append(0.5)
+        scan()
+        losses.append(0.25)
+        losses.clear()
+
+    train.__code__ = train.__code__.replace(co_filename="Cell In[1]")
+    for _cell in range(2):
+        curves = watched("losses = []\ntrain(losses, lambda: scan())", train=train)
+        assert curves.points == {"losses": [(0, 0.5), (1, 0.25)]}
+
+
+@pytest.mark.parametrize(
+    "change", ["xs[:] = sorted(xs)", "xs[:] = [x for x in xs if x > 2]", "others.clear()"]
+)
+def test_other_writes_begin_no_new_filling(change: str) -> None:
+    source = f"xs, others = [], [1.5]\nscan()\nxs += [4.5, 3.5, 1.5]\nscan()\n{change}\nxs += [7.5]"
+    assert list(watched(source).points) == ["xs"]
+
+
 def test_a_list_that_some_scans_miss_stays_one_curve() -> None:
     source = """
         def epoch(losses):
