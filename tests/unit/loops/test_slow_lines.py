@@ -57,6 +57,14 @@ def test_lines_that_take_a_small_share_get_no_note(
     assert notes_for(portions, parallel_s) == []
 
 
+@pytest.mark.parametrize(("body", "is_advised"), [("f(data.sum() + fold)", True), ("f(data.step())", False)])
+def test_a_loop_in_a_function_is_advised_unless_it_ignores_its_inputs(body: str, is_advised: bool) -> None:
+    loop = f"    for fold in range(9):\n        out.append({body})\n"
+    function = f"def compare(data):\n    out = []\n{loop}    return out"
+    statements = ast.parse(f"{function}\nfor name in names:\n    print(compare(load(name)))").body
+    assert bool(Names(statements, OPTIONS, Variables({}, {})).line_with(["fold"])) == is_advised
+
+
 @pytest.mark.parametrize(("module", "counts"), [("matplotlib.figure", False), ("pandas.core.frame", True)])
 def test_the_time_of_drawing_does_not_count(module: str, counts: bool) -> None:
     times = LineTimes("Other lines", lambda _line: "", counts_drawing=False)
