@@ -56,6 +56,8 @@ version = 0
 """Increases with each change of the baseline. Caches of paths and scopes have it in their keys."""
 clearings = 0
 """Counts the calls of `cache_clear()` in local modules. Workers must repeat them, but no `ObjectState` shows them."""
+resets = 0
+"""Counts the calls of `reset_in_workers`."""
 
 
 os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
@@ -286,6 +288,13 @@ def _add_parts(root: ObjectNode, local: LocalModule) -> list[ObjectNode]:
                 # Testing each part of a library's object again would take quadratic time.
                 waiting.append((node, node.kind is Kind.OBJECT and (is_picklable or node.digest is not None)))
     return new
+
+
+def reset_in_workers() -> None:
+    """Let later work find the local modules without anything that earlier work has filled in the workers."""
+    global clearings, resets
+    clearings += 1  # no snapshot is used again
+    resets += 1
 
 
 def _on_cleared(function: object) -> None:

@@ -58,7 +58,7 @@ class PackedModules:
     flat
         The pickles of the large containers of only numbers and strings: see `flat_data`.
     digest
-        The hash of these pickles and of `cleared_at`.
+        The hash of these pickles, of `cleared_at` and of `baseline.resets`.
     cleared_at
         Increases when the driver calls `cache_clear()` of a function in these modules.
     uses_store

@@ -107,15 +107,13 @@ def test_a_cell_returns_the_state(notebook, define, tmp_path, holder, name):
 
 
 @pytest.mark.parametrize("holder", ["class", "module"])
-def test_the_second_run_of_a_refused_loop_gives_no_wrong_value(notebook, define, tmp_path, holder):
+def test_a_refused_loop_leaves_no_fill_in_the_workers(notebook, define, holder):
     define(holder, program(holder, "_reference", "None", FIRST))
-    cell = loop(inputs=list(range(10, 50)))
-    assert "_reference` with different values" in notebook.run(cell).text["stderr"]
-    for met in (tmp_path / ".met").iterdir():
-        met.rmdir()
-    shown = notebook.run(cell)
-    # A new worker that gets the first input agrees with the worker that had it before.
-    assert is_refused(shown) or value_of(notebook, "out") == list(range(40)), shown
+    assert (
+        "_reference` with different values" in notebook.run(loop(inputs=list(range(10, 50)))).text["stderr"]
+    )
+    shown = notebook.run(loop(inputs=[70]))
+    assert value_of(notebook, "out") == [0], shown
 
 
 def test_cached_iterations_must_agree_too(notebook, define, tmp_path):

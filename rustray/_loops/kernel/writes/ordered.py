@@ -18,6 +18,7 @@ from rustray._loops.kernel.writes.appended_files import AppendedFiles
 from rustray._loops.scratch import set_entries
 from rustray._loops.worker.file_order import LaterUses
 from rustray._maps.loops.rules import Rule, differing_fills
+from rustray._pickling.local_modules.baseline import reset_in_workers
 from rustray._values.watch import WatchedObject
 
 _ONCE = "__cell_once__"
@@ -93,6 +94,7 @@ class OrderedLines:
 
     def agree(self, fills: str) -> None:
         if place := self._agreement.add(json.loads(fills)):
+            reset_in_workers()
             raise differing_fills(place)
 
     def step(self) -> Step:

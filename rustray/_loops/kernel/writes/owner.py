@@ -29,6 +29,7 @@ from rustray._maps.loops.kind import LARGE_LOOP_BYTES, loop_of
 from rustray._maps.records import Refusal, Status
 from rustray._maps.state import MISSING, MapState
 from rustray._maps.tracker import Conclusion
+from rustray._pickling.local_modules.baseline import reset_in_workers
 from rustray._storage.durable.runs import save_written
 
 PORTION_S = 0.2
@@ -45,6 +46,7 @@ def raise_refusal(state: MapState) -> None:
             refusal = copy.deepcopy(note.error)  # the run must not keep a traceback, or the later details
             if not state.loop.written:
                 refusal.details.append("Nothing is written to the notebook.")
+            reset_in_workers()  # otherwise the next loop would start with the fills of this one
             raise refusal
     # Only `%rustray get` comes here, with a saved run. That has the text of its refusal, but not the rule.
     raise OptionError(
