@@ -11,7 +11,7 @@ from typing import Any
 from rustray._api.actors import ActorHandle
 from rustray._base.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, make_object_id, task_of
 from rustray._base.runtime_env import RuntimeEnv
-from rustray._base.wire.messages.queries import GetJobEnd, ListNodes
+from rustray._base.wire.messages.queries import GetBatchJobEnd, ListNodes
 from rustray._client.session import auto_init
 
 
@@ -45,7 +45,7 @@ class RuntimeContext:
         >>> if rustray.get_runtime_context().get_time_left() < 300:
         ...     save_checkpoint()
         """
-        end = self._session.requests.query(GetJobEnd())
+        end = self._session.requests.query(GetBatchJobEnd())
         if end is None:
             return math.inf
         return max(0.0, end - time.time())

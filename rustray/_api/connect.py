@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     import distributed
     import distributed.deploy.cluster
 
-    from rustray._cluster.deploy.job_cluster import JobCluster
+    from rustray._cluster.deploy.job_cluster import BatchJobCluster
     from rustray._cluster.deploy.ssh.login import SshCluster
 
 CONNECT_TIMEOUT_S = 30.0
@@ -73,7 +73,7 @@ IGNORED_INIT = frozenset(
 DELIVER_S = 30.0
 """Seconds for which a program that ends waits until the actors that outlive it have taken its calls."""
 
-_server: processes.StartedProcess | processes.AdoptedServer | JobCluster | None = None
+_server: processes.StartedProcess | processes.AdoptedServer | BatchJobCluster | None = None
 _must_keep_server: Callable[[], bool] | None = None
 """Returns whether the server must continue to run after this process, because the next kernel will use it."""
 

@@ -27,7 +27,7 @@ from rustray._client.records import (
     small_value,
 )
 from rustray._client.repeated_parts import RepeatedParts
-from rustray._client.snapshots import Snapshots
+from rustray._client.snapshots import CodeSnapshots
 from rustray._pickling.hooks import noted_code
 from rustray._pickling.snapshot import PackedSnapshot
 
@@ -54,7 +54,7 @@ class ArgumentPacker:
     _objects: ObjectTable
     _sharing: Sharing
     _parts: RepeatedParts
-    _snapshots: Snapshots
+    _snapshots: CodeSnapshots
     _fail: Callable[[Task, bytes], None]
     _is_awaited_by_backend: Callable[[Task], bool]
     _ready: deque[Task] = field(default_factory=deque)

@@ -29,15 +29,15 @@ from rustray._base.wire.messages import FieldError, Invalid
 from rustray._base.wire.messages.client_node import (
     ClassInfeasible,
     KillWorker,
-    LeaseJobChanged,
     LeaseLost,
+    LeaseSlurmJobChanged,
     MemoryLimited,
     NewLease,
     ReturnLease,
     TasksWithdrawn,
     WithdrawTasks,
 )
-from rustray._base.wire.messages.specs import ClassSpec, JobTime, Position
+from rustray._base.wire.messages.specs import ClassSpec, Position, SlurmJobTime
 from rustray._base.wire.messages.tasks import (
     CancelTask,
     ItemsTaken,
@@ -117,7 +117,7 @@ class ClientLease:
     idle_since: float = field(init=False)
     oldest: int = 0  # the first task in `in_flight` at the last tick
     oldest_since: float = 0.0  # the time at which a tick first saw this task
-    job_time: JobTime | None = None  # as it was at `received`
+    job_time: SlurmJobTime | None = None  # as it was at `received`
     slurm_job: str = ""
     is_job_suspended: bool = False
     received: float = field(init=False)
@@ -387,7 +387,7 @@ class LeaseManager:
             elif lease.target.idle:
                 self._return(next(iter(lease.target.idle.values())))
 
-    def on_job_changed(self, message: LeaseJobChanged) -> None:
+    def on_job_changed(self, message: LeaseSlurmJobChanged) -> None:
         with self.lock:
             if (lease := self._leases.get(message.lease)) is not None:
                 lease.received = clock.now()

@@ -27,7 +27,7 @@ from rustray._base.model.exits import ExitKind
 from rustray._base.model.launches import FRESH_JOB_S, JOB_CLOCK_S
 from rustray._base.text import duration, short_duration
 from rustray._base.text.code import line_text
-from rustray._base.wire.messages.specs import JobTime, Position
+from rustray._base.wire.messages.specs import Position, SlurmJobTime
 from rustray._base.wire.messages.tasks import TaskFailure
 from rustray._base.wire.page import LeasePage
 from rustray._client.records import ERROR, PENDING, Entry, Task
@@ -76,7 +76,12 @@ def of_lease(
 
 
 def of_job_time(
-    task: Task, job: JobTime, held_s: float, run_s: float, kind: ExitKind, has_explicit_retries: bool = False
+    task: Task,
+    job: SlurmJobTime,
+    held_s: float,
+    run_s: float,
+    kind: ExitKind,
+    has_explicit_retries: bool = False,
 ) -> str:
     """Return how the worker has ended if the cause is the time limit of its Slurm job. Otherwise return "".
 

@@ -95,7 +95,7 @@ class Expiring(Protocol):
         """Also drop the old pickle, with the objects and actors that it keeps. Any thread may call this."""
 
 
-class Snapshots:
+class CodeSnapshots:
     """Takes the snapshots of one session."""
 
     def __init__(self, parts: RepeatedParts, is_engine: bool) -> None:

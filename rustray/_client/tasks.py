@@ -68,7 +68,7 @@ from rustray._client.records import (
     plain_size,
 )
 from rustray._client.repeated_parts import RepeatedParts
-from rustray._client.snapshots import Snapshots
+from rustray._client.snapshots import CodeSnapshots
 from rustray._client.streams import ObjectRefGenerator, Stream
 from rustray._client.threads import present
 from rustray._pickling.snapshot import PackedSnapshot
@@ -112,7 +112,7 @@ class Tasks:
         sharing: Sharing,
         parts: RepeatedParts,
         *,
-        snapshots: Snapshots,
+        snapshots: CodeSnapshots,
         waits: UserWaits,
         visit: Callable[[], None],
         running: Callable[[], Running | None],

@@ -21,7 +21,7 @@ Native = Any
 
 
 @dataclass(frozen=True)
-class EngineJob:
+class EngineTask:
     """A task or a call that was submitted to the engine.
 
     `status` refers to its `FinalMessage`, which contains the small results. `values` contains one reference for each
@@ -45,9 +45,9 @@ class Known:
 
 @dataclass(frozen=True)
 class Promised:
-    """The source of the result `index` of an unfinished task. The job contains only the reference to this result."""
+    """The source of the result `index` of an unfinished task. `engine_task` refers only to this result."""
 
-    job: EngineJob
+    engine_task: EngineTask
     index: int
 
 

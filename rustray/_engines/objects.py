@@ -15,7 +15,7 @@ from rustray._client.tasks import results_of, unpack_result
 from rustray._engines import Engine
 from rustray._engines.messages import (
     Buffer,
-    EngineJob,
+    EngineTask,
     FinalMessage,
     Known,
     LargeValue,
@@ -36,14 +36,14 @@ class EngineStore:
     ----------
     _when_done
         See `EngineBackend.when_done`.
-    _job_of
-        Returns the job of an unfinished task, or None if the task cannot be sent yet.
+    _engine_task_of
+        Returns the `EngineTask` of an unfinished task, or None if the task cannot be sent yet.
     """
 
     _engine: Engine
     _objects: ObjectTable
     _when_done: Callable[[Native, Callable[[object], object]], None]
-    _job_of: Callable[[Task], EngineJob | None]
+    _engine_task_of: Callable[[Task], EngineTask | None]
     sources: dict[bytes, Source] = field(default_factory=dict)
     shared: SharedBuffers | None = None
     """None in the driver, which reads most values once, or only compares them."""
@@ -98,13 +98,15 @@ class EngineStore:
         if entry.state == ERROR:
             return Known(TaskFailure(entry.payload), {})
         task = entry.task
-        if task is None or entry not in task.entries or (job := self._job_of(task)) is None:
+        if task is None or entry not in task.entries or (engine_task := self._engine_task_of(task)) is None:
             raise SessionError(
                 f"The object {entry.id.hex()} cannot be sent to another process yet, because its task or actor waits "
                 f"for arguments. On {self._engine.name}, wait for the object with rustray.wait() before you send it."
             )
         index = task.entries.index(entry)
-        return Promised(EngineJob(job.status, job.values[index : index + 1], job.position), index)
+        return Promised(
+            EngineTask(engine_task.status, engine_task.values[index : index + 1], engine_task.position), index
+        )
 
     def add_sources(self, sources: Sources) -> None:
         """Store the sources of references that this process has received."""
@@ -133,25 +135,28 @@ class EngineStore:
         if entry is not None and entry.state == BLOCK:
             self._objects.on_object(oid, BLOCK, entry.payload)
         elif isinstance(source, Promised):
-            self._when_done(source.job.status, lambda outcome: self.deliver(oid, self.kept(source, outcome)))
+            self._when_done(
+                source.engine_task.status, lambda outcome: self.deliver(oid, self.kept(source, outcome))
+            )
         elif isinstance(source, Known):
             self.deliver(oid, source)
         else:
             self.deliver(oid, Known(TaskFailure(error_packing.pack_object_lost(oid)), {}))
 
     def kept(self, promise: Promised, outcome: object) -> Known:
-        """Return the result that was promised. `outcome` is the value or the exception of the job's status."""
-        job = promise.job
+        """Return the result that was promised. `outcome` is the value or the exception of the task's status."""
+        engine_task = promise.engine_task
         if isinstance(outcome, BaseException):
             return Known(
                 TaskFailure(error_packing.pack_system_error(self._engine.error(outcome, "the task"))), {}
             )
-        status = outcome[job.position or 0] if isinstance(outcome, list) else outcome
+        status = outcome[engine_task.position or 0] if isinstance(outcome, list) else outcome
         assert isinstance(status, FinalMessage)
         answer = status.answer.outcome
         result: Result = answer if isinstance(answer, TaskFailure) else results_of(answer)[promise.index]
         return Known(
-            InStore(*job.values) if isinstance(result, InStore) and job.values else result, status.sources
+            InStore(*engine_task.values) if isinstance(result, InStore) and engine_task.values else result,
+            status.sources,
         )
 
     def deliver(self, oid: bytes, known: Known) -> None:

@@ -34,7 +34,7 @@ from rustray._pools.chunks import Call, CallChunk, Function, SentCode
 from rustray._pools.pickles import CodeById, PickledValue
 
 
-class _Snapshot(NamedTuple):
+class _CodeSnapshotRecord(NamedTuple):
     """The driver's record of a snapshot of `code`. It is valid until `watch` finds a change.
 
     Workers find their copy by `names`, and replace it if its `version` differs.
@@ -91,7 +91,7 @@ class Sender:
         self._namespaces = SentNamespaces()
         self._has_actors = has_actors
         self._lock = threading.RLock()  # two threads must not create two versions of the same code
-        self._snapshots: dict[str, _Snapshot] = {}  # by their names
+        self._snapshots: dict[str, _CodeSnapshotRecord] = {}  # by their names
         self._functions: WeakValueDictionary[object, _PickledFunction] = WeakValueDictionary()
         self._session: Session | None = None
 
@@ -103,7 +103,7 @@ class Sender:
                 self._snapshots = {}
                 self._functions.clear()
 
-    def snapshot_of(self, code: CodeById, name: str) -> _Snapshot:
+    def snapshot_of(self, code: CodeById, name: str) -> _CodeSnapshotRecord:
         """Return the last snapshot of this code, or a new one if anything has changed. `name` is for errors."""
         names = " ".join(sorted(map(_name_of_code, code.values())))
         with self._lock:
@@ -113,7 +113,7 @@ class Sender:
             taken = auto_init().code.take(PoolCode(code, self._namespaces), f"function {name}")
             # Drawing a seed changes a generator, which must not count as a change of the variables.
             watch = Watch(list(code.values()), ignored=taken.generators)
-            self._snapshots[names] = _Snapshot(code, names, uuid.uuid4().hex, taken, watch)
+            self._snapshots[names] = _CodeSnapshotRecord(code, names, uuid.uuid4().hex, taken, watch)
             return self._snapshots[names]
 
     def pickle_function(self, function: Function, *, expects_repeat: bool) -> _PickledFunction:
@@ -201,7 +201,7 @@ class Submission:
             self._function = None
         else:
             self._function = self._sender.pickle_function(function, expects_repeat=expects_repeat)
-        self._code: tuple[_Snapshot, SentCode] | None = None
+        self._code: tuple[_CodeSnapshotRecord, SentCode] | None = None
 
     def look_at(self, calls: Sequence[Call]) -> None:
         """Take the snapshot and draw the seeds now, for calls like these.
@@ -236,7 +236,7 @@ class Submission:
         )
         return PackedChunk(chunk, name_of(calls[0][0]), tuple(snapshot.taken.recipes), function)
 
-    def _code_for(self, pickled: PickledValue, calls: Sequence[Call]) -> tuple[_Snapshot, SentCode]:
+    def _code_for(self, pickled: PickledValue, calls: Sequence[Call]) -> tuple[_CodeSnapshotRecord, SentCode]:
         """Return the snapshot for the pickle of some calls. The last one is reused if it contains all their code."""
         code: CodeById = {}
         if self._code is not None:

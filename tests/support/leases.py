@@ -15,7 +15,7 @@ from rustray._base.model.exits import ExitKind
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages.client_node import LeaseLost, NeedLeases, NewLease
 from rustray._base.wire.messages.directions import ClientToNode
-from rustray._base.wire.messages.specs import JobTime
+from rustray._base.wire.messages.specs import SlurmJobTime
 from rustray._base.wire.messages.tasks import (
     FromSubmitter,
     RunTasks,
@@ -48,7 +48,7 @@ def nothing() -> None:
 class Worker:
     """The worker's end of a lease."""
 
-    def __init__(self, bench: Bench, lease: int, job_time: JobTime | None = None) -> None:
+    def __init__(self, bench: Bench, lease: int, job_time: SlurmJobTime | None = None) -> None:
         ours, theirs = socket.socketpair()
         fd = new_page()
         self.page = LeasePage(fd, writable=True)
@@ -94,7 +94,7 @@ class Bench:
         self.workers: list[Worker] = []
         self.refs: list[Any] = []
 
-    def worker(self, job_time: JobTime | None = None) -> Worker:
+    def worker(self, job_time: SlurmJobTime | None = None) -> Worker:
         made = Worker(self, len(self.workers) + 1, job_time)
         self.workers.append(made)
         return made

@@ -34,7 +34,7 @@ JOIN_TIMEOUT_S = 180.0  # many machines may load Python from one shared disk
 POLL_S = 0.5
 
 
-def start(machines: int) -> JobCluster | None:
+def start(machines: int) -> BatchJobCluster | None:
     """Start the cluster, and print one line. Return None if no command is known. Raises ClusterStartError."""
     command = config.JOB_COMMAND.get()
     if not command and not batch_jobs.slurm_job():
@@ -43,7 +43,7 @@ def start(machines: int) -> JobCluster | None:
             "command that runs a program once on each machine, such as 'mpirun --pernode'."
         )
         return None
-    return JobCluster(command, machines)
+    return BatchJobCluster(command, machines)
 
 
 def _report_shortage(nodes: list[NodeRow], command: str) -> None:
@@ -65,7 +65,7 @@ def _report_shortage(nodes: list[NodeRow], command: str) -> None:
             )
 
 
-class JobCluster:
+class BatchJobCluster:
     """A running cluster in this job. `socket` belongs to its node on this machine. The default `command` is srun."""
 
     def __init__(self, command: str | None, machines: int) -> None:

@@ -32,7 +32,7 @@ from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.concurrency import FunctionLimits
 from rustray._cluster.scheduler.dispatch import grant_free
 from rustray._cluster.scheduler.events import Action, Infeasible
-from rustray._cluster.scheduler.job_times import JobTimes
+from rustray._cluster.scheduler.job_times import SlurmJobTimes
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.ledger_entries import REVOKED, SUSPENDED, Demand, Lease, Node, visible
 from rustray._cluster.scheduler.memory import MemoryPlanner
@@ -71,7 +71,7 @@ class Scheduler:
         self._preemption = Preemption(self.ledger)
         self._memory = MemoryPlanner(self.ledger)
         self._limits = FunctionLimits(self.ledger)
-        self._job_times = JobTimes(self.ledger)
+        self._job_times = SlurmJobTimes(self.ledger)
         self._reclaimer = Reclaimer(self.ledger, self._preemption, self._memory)
         self.status = SchedulerStatus(self.ledger, self._groups)
         dispatcher = Dispatcher[[]]()

@@ -40,7 +40,7 @@ class _LaunchedJob:
     nodes: set[Node] = field(default_factory=set)
 
 
-class JobTimes:
+class SlurmJobTimes:
     """The time limits of the launched nodes."""
 
     def __init__(self, ledger: Ledger) -> None:

@@ -128,10 +128,10 @@ class ResultTable:
         with state.lock:
             unwritten = dict(state.functions)
 
-        def read(snapshot: TreeView) -> list[Function]:
-            tables = [unwritten, *(index.functions for index in snapshot.indexes().values())]
+        def read(view: TreeView) -> list[Function]:
+            tables = [unwritten, *(index.functions for index in view.indexes().values())]
             named = [record for table in tables for record in table.values() if record.name == encoded]
-            return [record for record in named if not sorted_files.is_cleared(record, snapshot.cleared)]
+            return [record for record in named if not sorted_files.is_cleared(record, view.cleared)]
 
         with state.errors():
             functions = state.tree.run(read)
@@ -149,13 +149,13 @@ class ResultTable:
             rows = sorted(state.rows.values(), key=sorted_files.by_key)
             unwritten = dict(state.functions)
 
-        def read(snapshot: TreeView) -> list[Summary]:
-            indexes = snapshot.indexes()
+        def read(view: TreeView) -> list[Summary]:
+            indexes = view.indexes()
             entries: dict[int, int] = defaultdict(int)
             sizes: dict[int, int] = defaultdict(int)
             saved: dict[int, float] = defaultdict(float)
-            sources = [snapshot.scan(name, index) for name, index in indexes.items()]
-            for row in sorted_files.merge([rows, *sources], snapshot.cleared):
+            sources = [view.scan(name, index) for name, index in indexes.items()]
+            for row in sorted_files.merge([rows, *sources], view.cleared):
                 if row.value is None:
                     saved[row.name] += row.seconds
                 else:
@@ -218,7 +218,7 @@ class _Memtable:
             os.makedirs(self.tree.path, mode=0o700, exist_ok=True)
             sync_folder(self._folder)
             sync_folder(os.path.dirname(self._folder))
-        self._stamp = max(self._stamp, self.tree.run(lambda snapshot: snapshot.stamp))
+        self._stamp = max(self._stamp, self.tree.run(lambda view: view.stamp))
 
     def next_stamp(self, above: int = 0) -> int:
         self._stamp = max(time.time_ns(), self._stamp + 1, above + 1)
@@ -254,26 +254,26 @@ class _Memtable:
         keys: Sequence[bytes],
         unwritten: Mapping[bytes, IndexRow],
         functions: Mapping[int, Function],
-        snapshot: TreeView,
+        view: TreeView,
     ) -> dict[bytes, CacheEntry]:
         rows = dict(unwritten)
         files: dict[bytes, str] = {}
-        indexes = snapshot.indexes()
+        indexes = view.indexes()
         for name, index in indexes.items():
-            for row in sorted_files.search(index, keys, partial(snapshot.read, name)):
+            for row in sorted_files.search(index, keys, partial(view.read, name)):
                 if row.key not in rows or row.stamp > rows[row.key].stamp:
                     rows[row.key] = row
                     files[row.key] = name
         entries = {}
         for key, row in rows.items():
-            if sorted_files.is_live(row, snapshot.cleared):
-                data = snapshot.read(files[key], row.value) if isinstance(row.value, ByteRange) else row.value
+            if sorted_files.is_live(row, view.cleared):
+                data = view.read(files[key], row.value) if isinstance(row.value, ByteRange) else row.value
                 if data is not None:
                     entries[key] = CacheEntry(key, data, row.seconds)
         if entries:
             used = {files[key] for key in entries if key in files}
             with self.lock:
-                stamp = self.next_stamp(above=snapshot.stamp)
+                stamp = self.next_stamp(above=view.stamp)
                 tables = [functions, *(indexes[name].functions for name in used)]
                 saved = sum(entry.seconds for entry in entries.values())
                 self._add_use(digest, sorted_files.last_uses(tables), saved, stamp)

@@ -63,8 +63,8 @@ class Tree:
         while True:
             names = self.names()
             try:
-                with contextlib.closing(TreeView(self, names)) as snapshot:
-                    return work(snapshot)
+                with contextlib.closing(TreeView(self, names)) as view:
+                    return work(view)
             except OSError as error:
                 # Network file systems report a deleted file as stale.
                 if error.errno not in (errno.ENOENT, errno.ESTALE) or names <= self.names():
@@ -111,8 +111,8 @@ class Tree:
         """Drop what was cleared or damaged, apply the size limit, and merge small files."""
         self.run(TreeView.clean)
         if evicts:
-            self.run(lambda snapshot: snapshot.evict(sorted_files.choose_evicted(snapshot.files(), limit)))
-        while self.run(lambda snapshot: snapshot.merge(sorted_files.choose_merged(snapshot.files(), limit))):
+            self.run(lambda view: view.evict(sorted_files.choose_evicted(view.files(), limit)))
+        while self.run(lambda view: view.merge(sorted_files.choose_merged(view.files(), limit))):
             pass
 
     def touch(self, name: str, used: int) -> None:

@@ -16,12 +16,12 @@ from rustray._base.model.exits import ExitKind
 from rustray._base.wire.messages.client_node import (
     ClassInfeasible,
     KillWorker,
-    LeaseJobChanged,
+    LeaseSlurmJobChanged,
     MeasuredRunTimes,
     NeedLeases,
     ReturnLease,
 )
-from rustray._base.wire.messages.specs import JobTime
+from rustray._base.wire.messages.specs import SlurmJobTime
 from rustray._base.wire.messages.tasks import (
     CancelTask,
     ReturnTasks,
@@ -396,7 +396,7 @@ def test_the_scheduler_decides_about_a_task_that_may_outlast_its_job(
 ) -> None:
     bench.target.spec["has_explicit_retries"] = has_explicit_retries
     first, second, _third = numbers(bench.submit(3))
-    job_time = JobTime(limit_s=3600.0, age_s=3000.0, left_s=left_s)
+    job_time = SlurmJobTime(limit_s=3600.0, age_s=3000.0, left_s=left_s)
     worker = bench.worker(job_time)
     assert worker.received() == [first]
     worker.answer(first, seconds=100.0)
@@ -414,7 +414,7 @@ def test_the_suspension_of_a_job_uses_up_no_retry(bench: Bench, retries: int) ->
     (entry,) = bench.submit(retries=retries)
     worker = bench.worker()
     worker.start(*worker.received())
-    bench.leases.on_job_changed(LeaseJobChanged(worker.lease, None, is_suspended=True))
+    bench.leases.on_job_changed(LeaseSlurmJobChanged(worker.lease, None, is_suspended=True))
     worker.die(ExitKind.NODE_LOST)
     if retries:
         assert (entry.task.attempt, entry.task.retries) == (2, 1)

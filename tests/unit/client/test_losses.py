@@ -10,7 +10,7 @@ import pytest
 from rustray._base.model.exits import ExitKind
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages.client_node import LeaseLost
-from rustray._base.wire.messages.specs import JobTime
+from rustray._base.wire.messages.specs import SlurmJobTime
 from rustray._base.wire.messages.tasks import TaskAnswer, TasksDone
 from rustray._client import losses
 from rustray._client.leases import MAX_FAILED_SETUPS, MAX_FALSE_STARTS
@@ -186,14 +186,14 @@ def test_only_a_task_that_had_a_whole_job_loses_its_retries(
     age_s: float, held_s: float, run_s: float, kind: ExitKind, is_named: bool, retries: int
 ) -> None:
     task = SimpleNamespace(retries=3, attempt=1)
-    text = losses.of_job_time(task, JobTime(3600, age_s, 3600 - age_s), held_s, run_s, kind)
+    text = losses.of_job_time(task, SlurmJobTime(3600, age_s, 3600 - age_s), held_s, run_s, kind)
     assert ("time limit of its Slurm job, which is 1 h" in text, task.retries) == (is_named, retries)
 
 
 def test_explicit_retries_hold_at_the_time_limit() -> None:
     task = SimpleNamespace(retries=3, attempt=1)
     text = losses.of_job_time(
-        task, JobTime(3600, 5, 3595), 3600, 3600, ExitKind.SIGNAL, has_explicit_retries=True
+        task, SlurmJobTime(3600, 5, 3595), 3600, 3600, ExitKind.SIGNAL, has_explicit_retries=True
     )
     assert task.retries == 3 and "max_retries" in text
 

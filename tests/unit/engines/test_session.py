@@ -19,7 +19,7 @@ from rustray._client.session import Session, current, set_current
 from rustray._engines.backend import EngineBackend
 from rustray._engines.calls import SENT_ALONE
 from rustray._engines.environment import Environments
-from rustray._engines.messages import EngineJob, FinalMessage, TaskRequest
+from rustray._engines.messages import EngineTask, FinalMessage, TaskRequest
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.util import state
 from tests.support import NEVER_S, eventually
@@ -56,11 +56,11 @@ class InProcessEngine:
 
     def submit(
         self, function: Any, payload: Any, needs: Sequence[Any], returns: int, retries: int
-    ) -> EngineJob:
+    ) -> EngineTask:
         self.sent.append(len(payload) if isinstance(payload, list) else 1)
         ref = Ref()
         self._work.put((function, payload, ref))
-        return EngineJob(ref, ())
+        return EngineTask(ref, ())
 
     def _run(self) -> None:
         while True:
@@ -85,11 +85,11 @@ class InProcessEngine:
     def when_done(self, ref: Ref, call: Callable[[Any], object]) -> None:
         threading.Thread(target=lambda: (ref.done.wait(), call(ref.outcome)), daemon=True).start()
 
-    def dismiss(self, job: object) -> None: ...
+    def dismiss(self, engine_task: object) -> None: ...
 
-    def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
-        job.status.outcome = TaskCancelledError()
-        job.status.done.set()
+    def cancel(self, engine_task: EngineTask, force: bool, recursive: bool) -> None:
+        engine_task.status.outcome = TaskCancelledError()
+        engine_task.status.done.set()
 
     def error(self, error: BaseException, name: str) -> BaseException:
         return error
