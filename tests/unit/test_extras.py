@@ -1,4 +1,4 @@
-"""The extras in pyproject.toml contain all packages that the notebooks and examples import."""
+"""The extras in pyproject.toml contain all packages that the notebooks, the examples and the manual import."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-DISTRIBUTIONS = {"PIL": "pillow", "skimage": "scikit-image"}
+DISTRIBUTIONS = {"PIL": "pillow", "skimage": "scikit-image", "sklearn": "scikit-learn"}
 """The names of packages that differ from the names of their modules."""
 
 
@@ -53,6 +53,18 @@ def test_extras_contain_the_imports_of_notebooks(path: Path) -> None:
 def test_extras_contain_the_imports_of_examples(path: Path) -> None:
     examples = {other.stem for other in path.parent.glob("*.py")}
     assert imported(path.read_text()) - examples <= provided("notebook", "examples")
+
+
+@pytest.mark.parametrize(
+    "path", [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))], ids=lambda path: path.stem
+)
+def test_extras_contain_the_imports_of_the_manual(path: Path) -> None:
+    page = path.read_text(encoding="utf-8")
+    code = "".join(re.findall(r"^```i?python\n(.*?)^```", page, re.DOTALL | re.MULTILINE))
+    imports = re.findall(r"^ *((?:from \S+ )?import [\w., ]+)", code, re.MULTILINE)
+    from_the_page = set(re.findall(r"(?:%%writefile|pip install) (\w+)", page))
+    with_sklearn = {"joblib"}
+    assert imported("\n".join(imports)) <= provided("notebook", "examples") | with_sklearn | from_the_page
 
 
 def test_each_install_line_of_the_readme_is_enough_for_the_quickstart() -> None:
