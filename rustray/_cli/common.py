@@ -97,7 +97,7 @@ def reachable(addresses: Sequence[str]) -> dict[str, bool]:
             return False
         return True
 
-    with ThreadPoolExecutor(5) as pool:
+    with ThreadPoolExecutor(5, "rustray-probe") as pool:
         return dict(zip(addresses, pool.map(is_reachable, addresses), strict=True))
 
 

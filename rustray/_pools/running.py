@@ -94,7 +94,7 @@ class PoolProcess:
         if threading.current_thread() is threading.main_thread():  # not so with `max_concurrency`
             finish_pool_process()
         # From this thread, the request would fail the call, and the dashboard would show an error for each process.
-        request = threading.Thread(target=current().hooks.on_exit_actor)
+        request = threading.Thread(target=current().hooks.on_exit_actor, name="rustray-exit")
         request.start()
         request.join()
 

@@ -77,7 +77,7 @@ def _join_threads(deadline: float) -> bool:
     """Wait for the threads that the interpreter joins at its end. Return whether all of them have ended."""
     # This thread waits for all threads of `concurrent.futures`. Some of them can be daemon threads, which
     # the loop below does not wait for.
-    pools = threading.Thread(target=_end_executors, daemon=True)
+    pools = threading.Thread(target=_end_executors, name="rustray-exit", daemon=True)
     try:
         pools.start()
     except RuntimeError:

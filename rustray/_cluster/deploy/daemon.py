@@ -59,7 +59,7 @@ def can_start_threads(count: int) -> bool:
     end = threading.Event()
     try:
         for _ in range(count):
-            threading.Thread(target=end.wait, daemon=True).start()
+            threading.Thread(target=end.wait, name="rustray-probe", daemon=True).start()
     except RuntimeError:
         return False
     finally:

@@ -118,7 +118,7 @@ def run_command(build: str, words: List[str]) -> Message:
         os.read(0, 1)
         process.terminate()
 
-    threading.Thread(target=end_with_ssh, daemon=True).start()
+    threading.Thread(target=end_with_ssh, name="rustray-ssh", daemon=True).start()
     stdout, stderr = [output.decode(errors="replace") for output in process.communicate()]
     return {"status": process.returncode, "stdout": stdout, "stderr": stderr}
 
