@@ -342,7 +342,7 @@ case "$*" in
         exec "$venv/bin/mkdocs" serve
         ;;
     test)
-        say "With the installation, these tests take about 7 minutes on two cores."
+        say "With the installation, these tests take about 7 minutes on two quiet cores, and 21 on a busy machine."
         install jupyter test
         add_chromium
         # Each process of pytest collects all tests again. For these short tests, more than three would not pay off.

@@ -74,7 +74,7 @@ def test_messages_lead_to_the_installed_documentation(python: Path, tmp_path: Pa
     assert Path(page).is_file() and Path(page).is_relative_to(python.parents[1])
 
 
-def test_the_first_example_of_the_readme(python: Path, tmp_path: Path) -> None:
+def test_the_example_of_the_description(python: Path, tmp_path: Path) -> None:
     path = tmp_path / "first.ipynb"
     init, loop = first_example()
     write_notebook(path, init, shortened(loop), "print(f'{len(distances)} {rustray.__file__}')")

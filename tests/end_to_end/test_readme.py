@@ -19,7 +19,7 @@ from tests.conftest import folder_until_exit
 from tests.support import eventually, run_program, rustray_command, ticks
 from tests.support.notebook import Notebook, Shown
 from tests.support.patient_head import PatientCluster
-from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, example, first_example, shortened
+from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, WALKS, example, first_example, shortened
 
 CPUS = 2
 
@@ -61,6 +61,21 @@ def test_an_array_comes_back_if_only_its_end_has_changed(notebook: Notebook) -> 
     assert succeed(notebook, "field[-2:].tolist()").value == "[0.0, 7.0]"
 
 
+def test_the_first_loop_gives_the_values_of_plain_python(notebook: Notebook) -> None:
+    loop = example("%%remote --map")
+    assert "range(100)" in loop
+    loop = loop.replace("range(100)", "range(2)")
+    succeed(notebook, loop)
+    succeed(notebook, "parallel = scores")
+    succeed(notebook, loop.removeprefix("%%remote --map\n"))
+    assert succeed(notebook, "len(parallel), parallel == scores").value == "(2, True)"
+
+
+def test_the_pipeline(notebook: Notebook) -> None:
+    succeed(notebook, example("numbers = rustray.map"))
+    assert succeed(notebook, "rounded.items()").value == "[('1.2', 1), ('2.7', 3)]"
+
+
 def test_the_cell(notebook: Notebook) -> None:
     succeed(notebook, example("%%remote\n"))
     assert succeed(notebook, "spectrum.shape, round(spectrum[0] / 100)").value == "((1000,), 5)"
@@ -97,9 +112,9 @@ def repaired(loop: str) -> str:
     return loop.replace("data.y", "data.iloc[:, 0]") + "\n    print('computing')"
 
 
-def test_the_first_loop_has_plots_and_a_table(notebook: Notebook) -> None:
+def test_a_loop_has_plots_and_a_table(notebook: Notebook) -> None:
     # On a fast machine, the loop would end too early with its own inputs.
-    cell = notebook.start(example("%%remote --map").replace("range(8000)", "range(80_000)"))
+    cell = notebook.start(WALKS.replace("range(8000)", "range(80_000)"))
     html = notebook.shown[cell].html
     notebook.read(until=lambda _message: any("<svg" in card for card in html.values()))
     (card,) = html.values()

@@ -18,7 +18,7 @@ from tests.engines.conftest import START_S, Python, is_listening, ray_head
 from tests.engines.pods import DaskPods, isolated_python
 from tests.support import eventually
 from tests.support.notebook import Notebook, Shown
-from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, example, shortened
+from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, WALKS, example, shortened
 
 FILES = {
     **{f"data/run_{number}.csv": f"y\n{number}\n10\n" for number in range(3)},
@@ -165,7 +165,7 @@ def test_a_resumed_loop_equals_plain_python(project: Project, tmp_path: Path, na
 
 
 def test_the_cells_of_the_readme_equal_plain_python(project: Project) -> None:
-    walks = shortened(example("%%remote --map"))
+    walks = shortened(WALKS)
     project.run(walks.partition("\n")[2] + "\nexpected = distances")
     project.run(walks)
     assert project.run("distances is not expected and distances == expected").value == "True"

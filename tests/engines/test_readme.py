@@ -11,7 +11,7 @@ import pytest
 from tests.engines.conftest import START_S
 from tests.support import Gate
 from tests.support.notebook import Notebook
-from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, example, shortened
+from tests.support.readme import BACKGROUND_FIT, CACHED_FIT, SWEEP, WALKS, example, shortened
 
 
 def value_of(notebook: Notebook, source: str) -> str | None:
@@ -39,7 +39,7 @@ def test_a_worker_without_jupyter_draws_a_figure(notebook: Notebook) -> None:
 
 
 def test_the_cells_and_the_actor(notebook: Notebook) -> None:
-    value_of(notebook, shortened(example("%%remote --map")))
+    value_of(notebook, shortened(WALKS))
     assert value_of(notebook, "len(distances)") == "100"
     value_of(notebook, "class Line:\n    def fit(self, X, y):\n        self.slope = y / X")
     value_of(notebook, "model, X, y = Line(), 2, 6")

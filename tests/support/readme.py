@@ -6,6 +6,14 @@ import re
 
 from tests.support import ROOT
 
+WALKS = """\
+%%remote --map
+import numpy as np
+distances = []
+for seed in range(8000):
+    walk = np.random.default_rng(seed).normal(size=1_000_000).cumsum()
+    distances.append(abs(walk).max())"""
+"""The loop in the description for a package index. It needs no extra, and no slow import."""
 SWEEP = """\
 %%remote --map --name fits --timeout 600
 means = []
@@ -23,8 +31,8 @@ def example(start: str) -> str:
 
 
 def first_example() -> list[str]:
-    """Return the cell that starts a cluster, and the loop."""
-    return [example("%load_ext rustray"), example("%%remote --map")]
+    """Return the cell that starts a cluster, and the loop of the description."""
+    return [example("%load_ext rustray"), WALKS]
 
 
 def shortened(loop: str) -> str:
