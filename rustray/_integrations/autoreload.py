@@ -28,7 +28,7 @@ def autoreloaded(shell: Any, names: Iterable[str]) -> list[str]:
 
 
 def last_seen_source(module: str) -> str:
-    """Return the source that `%autoreload` has last read, or "". Since IPython 9, it patches functions in place."""
+    """Return the source that `%autoreload` has last read, or "". It patches functions in place."""
     if (ipython := imported("IPython")) is None or (shell := ipython.get_ipython()) is None:
         return ""
     with contextlib.suppress(AttributeError, KeyError):

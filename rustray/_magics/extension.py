@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, NoReturn
 
+from IPython.core.completer import SimpleCompletion, context_matcher
 from IPython.core.error import UsageError
 from IPython.core.magic import Magics, line_magic, magics_class
 
@@ -209,11 +210,7 @@ _PRIORITY = 1000
 
 
 def attach_completer(shell: InteractiveShell) -> None:
-    """Add completion to this shell. IPython before 8.6 cannot complete the lines of magics."""
-    try:
-        from IPython.core.completer import SimpleCompletion, context_matcher
-    except ImportError:
-        return
+    """Add completion to this shell."""
 
     @context_matcher(identifier=__name__, priority=_PRIORITY)  # type: ignore[untyped-decorator]
     def match(context: CompletionContext) -> dict[str, object]:
@@ -236,7 +233,7 @@ def attach_completer(shell: InteractiveShell) -> None:
 
 
 def detach_completer(shell: InteractiveShell) -> None:
-    matchers = getattr(shell.Completer, "custom_matchers", [])
+    matchers = shell.Completer.custom_matchers
     matchers[:] = [matcher for matcher in matchers if getattr(matcher, "matcher_identifier", "") != __name__]
 
 

@@ -61,7 +61,7 @@ def _mpmath(mpmath: ModuleType) -> Access:
 
 
 def _numpy(np: ModuleType) -> Access:
-    state = getattr(sys.modules.get("numpy._core.umath"), "_extobj_contextvar", None)  # since NumPy 2
+    state = getattr(sys.modules.get("numpy._core.umath"), "_extobj_contextvar", None)  # a private name
     return Access(
         {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"},
         # These two modes need the handler of `seterrcall`, which is not sent.
