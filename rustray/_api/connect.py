@@ -179,7 +179,7 @@ def init(  # noqa: C901 (one branch for each argument and each kind of address)
     ignore_reinit_error
         If this process is already connected, keep the connection instead of raising an error.
     log_to_driver
-        Print the output of tasks here; True by default.
+        Print the output of tasks here.
     job_name
         The name of this program in lists; by default the name of its notebook or script.
     qos

@@ -26,10 +26,9 @@ MODULE = "tests.docs.test_options"
 PAGE = ROOT / "docs/options.md"
 INTRODUCTION = f"""\
 <!-- `python -m {MODULE}` writes this page from the docstrings. -->
-# Options
+# Options of `map`, `remote` and `init`
 
-These are the options of [`map`](#rustraymap), [`remote`](#rustrayremote) and [`init`](#rustrayinit). The
-[reference](reference.md) has those of the magics and the shell commands.
+For magics and shell commands, see the [reference](reference.md).
 """
 FUNCTIONS = rustray.map, rustray.remote, rustray.init
 
