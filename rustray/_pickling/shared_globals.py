@@ -45,11 +45,13 @@ class Receiver(NamedTuple):
     """The global variables of arriving functions. These cannot assign the `kept` names. None stands for all names.
 
     If there is a dict `brought`, it gets the variables of the functions, and `space` does not change.
+    If there is a list `functions`, it gets the functions themselves.
     """
 
     space: dict[str, Any]
     kept: Container[str] | None = None
     brought: dict[str, Any] | None = None
+    functions: list[FunctionType] | None = None
 
 
 _receiver: ContextVar[Receiver | None] = ContextVar("receiver", default=None)
@@ -81,6 +83,8 @@ def fill_function(
     set_state(function, inner)
     function.__globals__["__builtins__"] = builtins  # cloudpickle has replaced the module by its dict
     receiver = _receiver.get()
+    if receiver is not None and receiver.functions is not None:
+        receiver.functions.append(function)
     if receiver is not None and receiver.kept is not None:
         target = receiver.space if receiver.brought is None else receiver.brought
         target.update({name: value for name, value in brought.items() if name not in receiver.kept})

@@ -112,12 +112,12 @@ class Overlay(dict[str, object]):
 class EditedClass:
     """Arrives as `cls`. The functions of the `notebook` get the global variables of a `shared_globals.Receiver`.
 
-    The `others` are further classes whose objects the actor may have.
+    The `others` are further classes and functions that the actor may have stored.
     """
 
     cls: type
     notebook: dict[str, object]
-    others: Sequence[type] = ()
+    others: Sequence[object] = ()
 
     def __reduce__(self) -> tuple[object, ...]:
         return operator.getitem, ([self.cls, *self.others], 0)

@@ -31,12 +31,19 @@ from rustray._pickling.changes import value_hash
 from rustray._pickling.shared_globals import Receiver, receiving
 
 
-def _functions_of(cls: type) -> list[FunctionType]:
-    """Return the functions of the notebook that a class can reach."""
+def _functions_of(*definitions: object) -> list[FunctionType]:
+    """Return the functions of the notebook that some classes and functions can reach."""
     bindings = Bindings(enters_modules=False)
-    bindings.add(cls)
+    for definition in definitions:
+        bindings.add(definition)
     functions = (code for code in bindings.code.values() if type(code) is FunctionType)
     return [function for function in functions if function.__globals__.get("__name__") == "__main__"]
+
+
+def _all_functions() -> set[FunctionType]:
+    """Return the functions of the notebook in this process. Those from arguments have other global variables."""
+    functions = (value for value in gc.get_objects() if type(value) is FunctionType)
+    return {function for function in functions if function.__globals__.get("__name__") == "__main__"}
 
 
 def _state_of(value: Any) -> object:
@@ -84,15 +91,24 @@ class Edits:
     def load(self, edit: EditActor) -> None:
         """Load an edit, and let the head keep it for restarts."""
         with self._loading:
-            earlier = [code for code in gc.get_referrers(self._space) if type(code) is FunctionType]
+            earlier = _all_functions()
             variables: dict[str, object] = {}
+            arrived: list[FunctionType] = []
             try:
-                with receiving(Receiver(self._space, (), variables)), classes.editing() as update_classes:
+                with (
+                    receiving(Receiver(self._space, (), variables, arrived)),
+                    classes.editing() as update_classes,
+                ):
                     serialization.deserialize(edit.restart.code).for_edit()
             except Exception as error:
                 raise OptionError(str(error) if type(error) is OptionError else repr(error)) from None
             current().requests.query(edit.restart)
-            self.pending.append((edit, lambda: self._switch(variables, update_classes, earlier)))
+
+            def switch() -> None:
+                self._switch(variables, update_classes)
+                _update_stored(earlier, _functions_of(self._cls, *arrived))
+
+            self.pending.append((edit, switch))
 
     def before_call(self, task: Running) -> None:
         with self._lock:
@@ -103,9 +119,7 @@ class Edits:
                 switch()
                 self.pending.popleft()  # only now may the calls in other threads pass
 
-    def _switch(
-        self, variables: dict[str, object], update_classes: Callable[[], None], earlier: list[FunctionType]
-    ) -> None:
+    def _switch(self, variables: dict[str, object], update_classes: Callable[[], None]) -> None:
         before = {(id(one.owner), one.key): one for one in self._variables()}
         hashes = self._hashes()
         # A class that has arrived since the last switch counts as unchanged.
@@ -129,17 +143,37 @@ class Edits:
             if is_equal or (key in changed and variable.owner is not self._space):
                 variable.write(variable.value)
         restore_class_name(self._cls)
-        _update_stored(earlier, _functions_of(self._cls))
 
 
-def _update_stored(earlier: list[FunctionType], functions: list[FunctionType]) -> None:
+def _update_stored(earlier: set[FunctionType], functions: list[FunctionType]) -> None:
     """Give old functions the new code. The actor may have stored them, as in `self.handlers = {"add": self.add}`."""
     by_name: dict[object, list[FunctionType]] = {}
     for function in functions:
         by_name.setdefault((function.__qualname__, function.__code__.co_qualname), []).append(function)
-    for old in set(earlier).difference(functions):
-        match by_name.get((old.__qualname__, old.__code__.co_qualname)):
-            case [new] if new.__code__.co_freevars == old.__code__.co_freevars and new.__name__ != "<lambda>":
-                old.__code__ = new.__code__
-                old.__defaults__ = new.__defaults__
-                old.__kwdefaults__ = new.__kwdefaults__
+    for old in earlier.difference(functions):
+        candidates = by_name.get((old.__qualname__, old.__code__.co_qualname), [])
+        if len(candidates) != 1 or old.__name__ == "<lambda>":
+            continue
+        new = candidates[0]
+        if new.__globals__ is old.__globals__ and new.__code__.co_freevars == old.__code__.co_freevars:
+            old.__code__ = new.__code__
+            old.__defaults__ = new.__defaults__
+            old.__kwdefaults__ = new.__kwdefaults__
+        elif "<locals>" not in old.__code__.co_qualname:  # an inner function needs its own closure
+            _forward(old, new)
+
+
+def _forward(old: FunctionType, new: FunctionType) -> None:
+    """Let `old` call `new`. A function cannot get other global variables, or the closure that `super()` needs."""
+
+    def call(*args: object, _rustray_new: FunctionType, **kwargs: object) -> object:
+        return _rustray_new(*args, **kwargs)
+
+    def call_with_cell(*args: object, _rustray_new: FunctionType, **kwargs: object) -> object:
+        nonlocal new  # the code must have as many cells as the closure of `old`
+        return _rustray_new(*args, **kwargs)
+
+    for code in call.__code__, call_with_cell.__code__:
+        if len(code.co_freevars) == len(old.__code__.co_freevars):
+            old.__kwdefaults__ = (old.__kwdefaults__ or {}) | {"_rustray_new": new}
+            old.__code__ = code.replace(co_qualname=old.__code__.co_qualname)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterable, Sequence
-from typing import Any
+from functools import partial
+from types import FunctionType, MethodType
+from typing import Any, NamedTuple
 
 from rustray._api import core
 from rustray._api.actors import ActorClass, ActorHandle, constructor_call, describe_handle
@@ -25,17 +27,37 @@ from rustray._pickling.classes import code_digest
 from rustray._pickling.snapshot import EditedClass
 
 
-def _present_classes(names: Iterable[str], notebook: dict[str, Any]) -> list[type]:
-    """Return the classes that the notebook now has under these names. An outer class brings its inner ones."""
-    values: Iterable[Any] = (notebook.get(name.partition(".")[0]) for name in names)
-    classes = (value for value in values if issubclass(type(value), type))
-    return list(dict.fromkeys(cls for cls in classes if cls.__module__ == "__main__"))
+class Arguments(NamedTuple):
+    """The text of `--args`, and its values."""
+
+    source: str
+    args: tuple[object, ...]
+    kwargs: dict[str, object]
 
 
-def _classes_of_arguments(arguments: str, notebook: dict[str, Any]) -> list[type]:
-    """Return the classes that `--args` names, and those of the variables that it names."""
+def _present_definitions(names: Iterable[str], notebook: dict[str, Any]) -> list[Any]:
+    """Return the notebook's own classes and functions under these names. An outer class brings its inner ones."""
+    definitions = {}
+    for name in names:
+        value: Any = notebook.get(name.partition(".")[0])
+        if issubclass(type(value), (type, FunctionType)) and value.__module__ == "__main__":
+            definitions[id(value)] = value
+    return list(definitions.values())
+
+
+def _name_of_definition(value: Any) -> str:
+    """Return the name of the function or the class that has the code of a value."""
+    if type(value) is partial:
+        return _name_of_definition(value.func)
+    if type(value) in (FunctionType, MethodType):
+        return str(getattr(value, "__qualname__", ""))
+    return type(value).__qualname__
+
+
+def _names_in_arguments(arguments: str, notebook: dict[str, Any]) -> list[str]:
+    """Return the variables that `--args` names, and the names of their classes and functions."""
     names = [node.id for node in ast.walk(ast.parse(f"f({arguments})")) if isinstance(node, ast.Name)]
-    return _present_classes([*names, *(type(notebook.get(name)).__qualname__ for name in names)], notebook)
+    return names + [_name_of_definition(notebook.get(name)) for name in names]
 
 
 def edition_of(cls: type, source: str, arguments: str, notebook: dict[str, Any]) -> str:
@@ -44,7 +66,7 @@ def edition_of(cls: type, source: str, arguments: str, notebook: dict[str, Any])
     The values of other cells do not count. "Run All" may give them a new time or new random numbers.
     """
     bindings = Bindings()
-    for used in cls, *_classes_of_arguments(arguments, notebook):
+    for used in cls, *_present_definitions(_names_in_arguments(arguments, notebook), notebook):
         bindings.add(used)
     for variable in bindings.variables:  # the list grows during the loop
         kind = type(variable.value)
@@ -57,8 +79,7 @@ def edit_actor(
     handle: ActorHandle,
     new: ActorClass,
     notebook: dict[str, Any],
-    args: tuple[object, ...],
-    kwargs: dict[str, object],
+    arguments: Arguments,
 ) -> None:
     """Send the class if it was edited, and print what has happened. This does not wait for the actor's calls."""
     name = new._options.name
@@ -68,7 +89,7 @@ def edit_actor(
         print(f"rustray: Using the running actor {name!r}. {reason}, so it keeps its state and its old code.")
         return
     try:
-        _send(handle, new, notebook, args, kwargs)
+        _send(handle, new, notebook, arguments)
     except (OptionError, UnsupportedError) as error:
         raise type(error)(
             f"The running actor {name!r} cannot take this edit, and is unchanged: {str(error).rstrip('.')}. "
@@ -97,9 +118,9 @@ def _send(
     handle: ActorHandle,
     new: ActorClass,
     notebook: dict[str, Any],
-    args: tuple[object, ...],
-    kwargs: dict[str, object],
+    given: Arguments,
 ) -> None:
+    source, args, kwargs = given
     session = handle._session
     channel = handle._channel
     if not session.backend.can_inspect:
@@ -111,9 +132,8 @@ def _send(
     if session.project.before_submit is not None:
         session.project.before_submit()
     worker = actor.facts["actor_worker"]
-    others = _present_classes(
-        session.requests.ask_worker(worker, ListReceivedClasses(), lambda: None), notebook
-    )
+    received = session.requests.ask_worker(worker, ListReceivedClasses(), lambda: None)
+    others = _present_definitions([*received, *_names_in_arguments(source, notebook)], notebook)
     taken = session.code.pack(EditedClass(new._cls, notebook, others), f"actor class {spec['name']}")
     prepare_for(session, new._cls)
     code = with_setup(session, taken.packed)

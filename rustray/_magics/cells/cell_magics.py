@@ -53,7 +53,7 @@ from rustray._client.session import Session
 from rustray._loops.compiler.locate import awaits_in_kernel, has_await
 from rustray._loops.kernel.awaiting import run_to_end
 from rustray._loops.kernel.map_run import run_loop_cell
-from rustray._magics.cells.actor_edits import edit_actor, edition_of
+from rustray._magics.cells.actor_edits import Arguments, edit_actor, edition_of
 from rustray._magics.cells.old_actors import find_blocking_actor, is_running_actor, stop_old_actor
 from rustray._magics.cells.plain_cell import run_cell
 from rustray._magics.cells.setup_cell import run_setup_cell
@@ -95,7 +95,7 @@ def actor_magic(shell: InteractiveShell, options: ActorCellOptions, body: str) -
     try:
         handle = actor_class._create(positional, by_name, before_start=make_room)
         if handle._was_found:  # it may be busy for hours, so do not wait for it
-            edit_actor(handle, actor_class, shell.user_ns, positional, by_name)
+            edit_actor(handle, actor_class, shell.user_ns, Arguments(arguments, positional, by_name))
         else:
             core.get(handle.__ray_ready__.remote())
             handle.__dict__["_was_used"] = False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -271,3 +272,36 @@ def test_the_objects_of_arguments_get_their_new_classes(editor: Editor) -> None:
     assert "Later calls use the new code" in editor.run().text["stdout"]
     assert editor.get("index.ask.remote()") == "['new', 2]"
     assert "Nothing was edited" in editor.run().text["stdout"]
+
+
+MODELS = """def scale(): return 1
+class Base:
+    def predict(self): return 10
+class Model(Base):
+    def predict(self): return 1
+    @classmethod
+    def create(cls): return 1
+class Late(Base):
+    def predict(self): return super().predict() // 10 * 1"""
+SERVER = """%%actor index --name NAME --get-if-exists --args 'Model(), scale'
+class Server:
+    def __init__(self, model, function): self.stored = [model.predict, model.create, function]
+    def add(self, late): self.stored.append(late.predict)
+    def ask(self): return [function() for function in self.stored]"""
+
+
+def test_stored_methods_and_functions_get_the_new_code(editor: Editor) -> None:
+    editor.source = SERVER
+    editor.notebook.run(MODELS)
+    assert not editor.run().error
+    editor.get("index.add.remote(Late())")
+    assert editor.get("index.ask.remote()") == "[1, 1, 1, 1]"
+    for number in 2, 3:
+        editor.notebook.run(f"NUMBER = {number}\n" + re.sub(r"\b1\b", f"min(NUMBER, {number})", MODELS))
+        assert "Later calls use the new code" in editor.run().text["stdout"]
+        assert editor.get("index.ask.remote()") == str([number] * 4)
+    editor.notebook.run("def scale(): return 4")
+    assert "Later calls use the new code" in editor.run().text["stdout"]
+    editor.notebook.run("class Model(Base):\n    def predict(self): return super().predict()")
+    assert not editor.run().error
+    assert editor.get("index.ask.remote()") == "[10, 3, 4, 3]"
