@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from statistics import median_low
 from typing import TypedDict
 
-from rustray._base.metrics.call_counts import ENDS
+from rustray._base.metrics.call_counts import ENDS, SHOWN_S
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.task_events import RUNNING, EventPage
 from rustray._base.metrics.usage_history import Buckets
@@ -324,8 +324,6 @@ RATE_S = 10.0
 """The rate is an average over this time."""
 SLOW_S = RATE_S / 2
 """Too few tasks of this length end in RATE_S. Their rate is computed from their mean run time instead."""
-SHOWN_S = 86_400.0
-"""How long a function without tasks stays in the list."""
 
 REPORT_S = 2.5
 """Within this time both the workers and the owners of a task have reported its end."""
@@ -348,7 +346,7 @@ class ProgressRow:
     lost
         The tasks that were unfinished when their program ended.
     is_earlier
-        Whether these are the calls of an earlier cell or script. The function then has a further row.
+        Whether these are the calls of earlier cells or scripts with failures. The function then has a further row.
     """
 
     name: str

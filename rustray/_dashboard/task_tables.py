@@ -41,6 +41,10 @@ LANES = 32
 """Maximum number of workers shown. The busiest are selected."""
 BARS = 1500
 FUNCTIONS_IN_LEGEND = 6
+THIN_SHARE = 1 / 300
+"""A bar below this share of the time axis may be narrower than two pixels."""
+LEAST_SHARE = 1 / 2000
+"""Each bar covers this share of the time axis."""
 RUNNING_ALPHA = 0.4
 """Running tasks are pale and have an outline in the colour of their function."""
 
@@ -78,15 +82,19 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
     def position(time: float) -> float:
         return round((time - now) / unit_s, 2 if unit_s == 1 else 4)
 
+    def right(bar: TaskBar) -> float:
+        """Bokeh does not draw a bar whose ends are rounded to the same number."""
+        return position(max(bar.end, bar.start + LEAST_SHARE * stream.span))
+
     marks = event_marks(answers["health"], end, stream.span)
     return {
         "bars": {
             "lane": [lane for lane, _bar in bars],
             "left": [position(bar.start) for _lane, bar in bars],
-            "right": [position(bar.end) for _lane, bar in bars],
+            "right": [right(bar) for _lane, bar in bars],
             "color": [_fill(bar, answers) for _lane, bar in bars],
             "alpha": [RUNNING_ALPHA if bar.is_running else 1.0 for _lane, bar in bars],
-            "line": [_outline(bar, answers) for _lane, bar in bars],
+            "line": [_outline(bar, answers, stream.span) for _lane, bar in bars],
             "function": [bar.function for _lane, bar in bars],
             "took": [_run_time(bar) for _lane, bar in bars],
             "outcome": [bar.outcome for _lane, bar in bars],
@@ -164,10 +172,15 @@ def _fill(bar: TaskBar, answers: Answers) -> str:
     return FAILED if bar.outcome == "failed" else answers["colours"][bar.function]
 
 
-def _outline(bar: TaskBar, answers: Answers) -> str | None:
+def _outline(bar: TaskBar, answers: Answers, span: float) -> str | None:
     if bar.is_running:
         return answers["colours"][bar.function]
-    return {"failed": FAILED, "cancelled": CANCELLED}.get(bar.outcome)
+    if bar.outcome == "cancelled":
+        return CANCELLED
+    # An outline keeps its width, so it shows a bar that is narrower than a pixel.
+    if bar.outcome == "failed" or bar.end - bar.start < THIN_SHARE * span:
+        return _fill(bar, answers)
+    return None
 
 
 def _run_time(bar: TaskBar) -> str:
@@ -202,13 +215,17 @@ TASK_STATES = {"done": DONE, "failed": FAILED, "cancelled": CANCELLED, "running"
 
 def progress_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "function_metrics"."""
-    rows = [row for row in answers["function_metrics"] if row.total != 0 and not row.is_earlier]
+    rows = [row for row in answers["function_metrics"] if row.total != 0]
     shown = rows[:FUNCTIONS_SHOWN]
+    functions = {row.name for row in rows}
+    shown_functions = {row.name for row in shown}
     return {
         "parts": bar_parts(map(task_bar, shown), "state", "count", "function"),
-        "rows": bar_labels((row.name, _progress_details(row)) for row in shown),
+        "rows": bar_labels((_progress_name(row), _progress_details(row)) for row in shown),
         "values": values(
-            count_value("functions", "Functions", len(rows), shown_of(len(shown), len(rows))),
+            count_value(
+                "functions", "Functions", len(functions), shown_of(len(shown_functions), len(functions))
+            ),
             *_state_values(rows, [*TASK_STATES, *(["lost"] if any(row.lost for row in rows) else [])]),
         ),
         "legend": legend(TASK_STATES.items()),
@@ -223,6 +240,10 @@ def task_bar(row: ProgressRow) -> Bar:
         row.total or sum(counts.values()),
         ((count, TASK_STATES[state], state, f"{count:,}", row.name) for state, count in counts.items()),
     )
+
+
+def _progress_name(row: ProgressRow) -> str:
+    return f"{row.name} (earlier)" if row.is_earlier else row.name
 
 
 def _progress_details(row: ProgressRow) -> str:

@@ -1,7 +1,7 @@
 """Divides the calls of one function into counts, each of which is one row in the list of runs.
 
 Rule 1. A new count begins if another cell or script calls the function after a pause.
-Rule 2. The latest earlier count with a failure is kept. So a later success does not hide that failure.
+Rule 2. The earlier counts with failures are kept as one sum. So later calls hide no failure.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from rustray._base.model.rows import FailedCount
 
 ENDS = ("finished", "failed", "cancelled", "lost")
 """Counters of ended tasks, by outcome."""
+SHOWN_S = 86_400.0
+"""How long a count without tasks stays in the list."""
 
 
 class PackedCounts(NamedTuple):
@@ -24,7 +26,7 @@ class PackedCounts(NamedTuple):
 
 
 class CallCounts:
-    """`start` has the function's counters at the start of the present count. `failed` is the count of rule 2."""
+    """`start` has the function's counters at the start of the present count. `failed` sums earlier counts."""
 
     def __init__(self) -> None:
         self.start: dict[str, int] = {}
@@ -47,8 +49,14 @@ class CallCounts:
         # The owner of lost tasks has missed the latest runs.
         lost -= min(lost, max(0, counters["ahead"] - self.start.get("ahead", 0)))
         if failed or lost:
-            self.failed = FailedCount(done=done, failed=failed, cancelled=cancelled, lost=lost, last=since)
+            self._keep(FailedCount(done=done, failed=failed, cancelled=cancelled, lost=lost, last=since))
         self.start = counters
+
+    def _keep(self, count: FailedCount) -> None:
+        if self.failed is not None and count["last"] - self.failed["last"] < SHOWN_S:
+            for name in "done", "failed", "cancelled", "lost":
+                count[name] += self.failed[name]
+        self.failed = count
 
     def pack(self) -> PackedCounts:
         return PackedCounts(self.start, self.failed, self._caller)

@@ -222,7 +222,7 @@ class MapRow(TypedDict):
 
 
 class FailedCount(TypedDict):
-    """The calls that an earlier cell or script has made of a function. `last` is when they ended."""
+    """The calls that earlier cells or scripts have made of a function. `last` is when they ended."""
 
     done: int
     failed: int

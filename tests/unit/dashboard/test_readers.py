@@ -23,6 +23,7 @@ from rustray._dashboard.readers import (
     SampleHistory,
     TaskTimeline,
 )
+from rustray._dashboard.task_tables import progress_table
 from tests.support.dashboard_rows import ANSWERS, NOW, function
 from tests.support.queries import name_of
 
@@ -218,6 +219,16 @@ def test_the_calls_of_one_cell_stay_one_row_and_a_failure_stays() -> None:
         == counts(next_leader, Progress(), 40.0)
         == [(3, 0, 3), (6, 5, 11)]
     )
+
+
+def test_the_panel_of_progress_keeps_the_failures_of_all_earlier_cells_and_kernels() -> None:
+    functions, progress = Functions(), Progress()
+    call(functions, "job 1 cell 1", 10.0, done=5, failed=5)
+    call(functions, "job 1 cell 2", 20.0, done=1, failed=2)
+    call(functions, "job 2 cell 1", 30.0, done=1)
+    progress.add(functions.rows(), 30.0)
+    rows: Any = progress_table({"function_metrics": progress.current(30.0)}, 30.0)["rows"]
+    assert (rows["name"], rows["details"]) == (["f", "f (earlier)"], ["1/1", "6/13 · 7 failed"])
 
 
 def test_the_owner_counts_the_tasks_that_a_dead_node_has_not_reported() -> None:

@@ -203,6 +203,16 @@ def test_tasks_are_bars_by_worker_and_failures_are_marked() -> None:
     assert value(table, "waiting")[2] == value(TABLES["progress"], "waiting")[2] == 3
 
 
+def test_a_task_of_a_millisecond_has_a_visible_bar() -> None:
+    tasks = [
+        (NOW - 20.0, 5.0, "node-1", 11, "f", "ok", "aa"),
+        (NOW - 5.0, 0.001, "node-1", 11, "f", "ok", "ab"),
+    ]
+    bars = tables("tasks", task_events={**EVENTS, "events": tasks, "running": []})["tasks"]["bars"]
+    assert bars["left"][1] < bars["right"][1]
+    assert (bars["line"], bars["took"][1]) == ([None, bars["color"][1]], "1 ms")
+
+
 def test_the_time_axis_of_slow_tasks_has_minutes() -> None:
     events = {**EVENTS, "events": [(NOW - 210.0, 90.0, "node-1", 11, "slow", "failed", "aa")]}
     events["running"] = [(NOW - 120.0, "node-1", 11, "slow", "ab")]
