@@ -15,12 +15,12 @@ from rustray._api import core
 from rustray._api.actors import ActorHandle
 from rustray._api.explain import Explainer, Map, explain_with
 from rustray._api.explanation import Explanation
+from rustray._api.peek_hold import HoldWatch
 from rustray._base.errors import ActorNotFoundError, OptionError, UnsupportedError
 from rustray._base.model.ids import WORKSPACE_PREFIX, ClientNumber
-from rustray._base.model.inspection import PEEK_FILE, PEEK_LIMIT_S
 from rustray._base.system import interrupts
 from rustray._base.wire.messages.client_node import AskDriver
-from rustray._base.wire.messages.queries import EndPeek, InspectWorker, ListWorkerLoads, Peek
+from rustray._base.wire.messages.queries import EndPeek, ListWorkerLoads, Peek
 from rustray._client.objects import ObjectRef
 from rustray._client.session import Session, current
 from rustray._integrations.ipykernel import kernel_shell
@@ -30,11 +30,6 @@ NOTE_S = 2.0
 """A peek that waits for longer says why."""
 OWNER_DIGITS = 12
 """The id of a task begins with the number of its owner."""
-STILL_HELD = (
-    f"was given up after {PEEK_LIMIT_S:g} s. It is in compiled code that cannot be interrupted, so the work is still "
-    "held until that code returns. To end the work: %rustray cancel NAME, rustray.cancel(ref, force=True) or "
-    "rustray.kill(actor)."
-)
 _ENDED = "done", "failed", "cancelled", "ended", "dead", "infeasible", "unknown"
 
 
@@ -143,31 +138,27 @@ class _Peeking:
             self._notes.add(kind)
             print(f"rustray: peek waits. {text}", file=sys.stderr)
 
-    def _is_held(self, worker: ClientNumber) -> bool:
-        """Return whether the expression keeps the GIL. The worker's own time limit cannot act then."""
-        inspection = self._session.requests.query(InspectWorker(worker))
-        if inspection is None or not inspection.is_held:
-            return False
-        return any(line.file == PEEK_FILE for thread in inspection.threads for line in thread.lines)
-
     def _ask(self, worker: ClientNumber, task: str, name: str = "") -> dict[int | None, Any]:
         """Return the value by its running element, or nothing if the worker does not run this task."""
         key = os.urandom(8)
         began = time.monotonic()
-        held_since: float | None = None
+        hold = HoldWatch(self._session, worker, key, self._expression)
 
         def on_delay() -> None:
-            nonlocal held_since
-            self._note("delay", "The worker has not paused yet, or it is copying the value.")
-            looked = time.monotonic()
-            held_since = (held_since or looked) if self._is_held(worker) else None
-            if held_since is not None and time.monotonic() >= held_since + PEEK_LIMIT_S:
-                raise OptionError(f"{self._expression} {STILL_HELD}")
+            hold.check()
+            if not hold.has_looked:
+                return
+            if hold.limit is None:
+                self._note("delay", "The worker has not paused yet.")
+            else:
+                self._note("copy", "The worker is evaluating the expression, or copying its value.")
 
         try:
             while True:
-                query = Peek(key, task, name, self._expression, time.monotonic() - began)
-                answer = self._session.requests.ask_worker(worker, query, on_delay)
+                query = Peek(
+                    key, task, name, self._expression, time.monotonic() - began, self._session.client
+                )
+                answer = self._session.requests.ask_worker(worker, query, on_delay, POLL_S)
                 if answer.ref:
                     return {answer.element: core.get(serialization.deserialize(answer.ref))}
                 if answer.awaited:

@@ -340,15 +340,21 @@ class Requests:
         """Send a query without waiting for its answer."""
         self._link.send(client_node.AskDriver(0, query, self._link.info["driver"]))
 
-    def ask_worker(self, worker: ClientNumber, query: DriverQuery[T], on_delay: Callable[[], None]) -> T:
+    def ask_worker(
+        self,
+        worker: ClientNumber,
+        query: DriverQuery[T],
+        on_delay: Callable[[], None],
+        every_s: float | None = None,
+    ) -> T:
         """Ask a worker, and wait as long as it exists. Raises SessionError if it has ended.
 
-        `on_delay` is called after each `REPEAT_QUERY_S`.
+        `on_delay` is called after each `every_s` seconds, by default `REPEAT_QUERY_S`.
         """
         request = client_node.AskDriver(0, query, worker)
 
         def wait(reply: Reply) -> None:
-            while not (self._wait(reply, REPEAT_QUERY_S) or self._link.ended):
+            while not (self._wait(reply, every_s or REPEAT_QUERY_S) or self._link.ended):
                 on_delay()
                 self._link.send(client_node.AskDriver(request.request, StillThere(), worker))
 

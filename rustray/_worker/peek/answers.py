@@ -15,12 +15,14 @@ import rustray._pickling as serialization
 from rustray._base.errors import OptionError, UnsupportedError
 from rustray._base.model.ids import task_id
 from rustray._base.model.inspection import PEEK_LIMIT_S
-from rustray._base.wire.messages.queries import EndPeek, Peek, PeekAnswer
+from rustray._base.wire.messages.client_node import AskDriver
+from rustray._base.wire.messages.queries import EndPeek, Peek, PeekAnswer, PeekBegins
 from rustray._base.wire.messages.tasks import Peeked
 from rustray._client.objects import ObjectRef
 from rustray._client.records import Running
 from rustray._client.session import Session
-from rustray._worker.peek.expression import READERS, Expression, variables_of
+from rustray._worker.peek.expression import Expression, variables_of
+from rustray._worker.peek.guards import READERS
 from rustray._worker.peek.pause import POLL_S, Pause, is_waiting, main_stack
 from rustray._worker.stacks import is_own, stack_of
 from rustray._worker.time_limits import line_at, raise_in_thread
@@ -53,6 +55,20 @@ def _refuse_threads(busy: set[FrameType]) -> None:
             f"peek cannot pause this work, because a further thread runs at {line_at(busy.pop())}. "
             "A copy could mix several states. Let the code itself copy the value, for example in a method of the actor."
         )
+
+
+def _allow_change(task: Running | None, text: str) -> None:
+    """Record that the expression `text` may change a task, or raise OptionError if it must not."""
+    if task is None:
+        return
+    if task.is_in_map:
+        raise OptionError(
+            "In a loop or a map, peek takes only names, attributes, subscripts, operators, comprehensions over "
+            f"plain containers, and the functions {', '.join(READERS)}. Anything else could change saved results."
+        )
+    task.may_be_changed = True
+    if task.is_cell:
+        task.notify(Peeked(text))
 
 
 class Peeks:
@@ -90,7 +106,7 @@ class Peeks:
             if query.waited_s < NAME_S and (name := expression.awaited_name(pause.stack, self._actor())):
                 return answer(PeekAnswer(awaited=name))
             element = None if task is None else task.element
-            ref = self._copy(query.expression, expression, pause, task, ended)
+            ref = self._copy(query, expression, pause, task, ended)
             self._session.sharing.share([ref])
             # The work is still paused, because it may keep the GIL for long once it continues.
             answer(PeekAnswer(serialization.serialize(ref).pickle, element))
@@ -101,29 +117,21 @@ class Peeks:
         return has_name and task_id(task.channel.client, task.number).startswith(query.task)
 
     def _copy(
-        self, text: str, expression: Expression, pause: Pause, task: Running | None, ended: threading.Event
+        self, query: Peek, expression: Expression, pause: Pause, task: Running | None, ended: threading.Event
     ) -> ObjectRef:
         deadline = time.monotonic() + THREADS_S
         while not all(map(is_waiting, threads := _other_threads())) and time.monotonic() < deadline:
             time.sleep(POLL_S)
         _refuse_threads({frame for frame in threads if not is_waiting(frame)})
         variables = variables_of(pause.stack, self._actor())
-        if task is not None and expression.may_change(variables):
-            if task.is_in_map:
-                raise OptionError(
-                    "In a loop or a map, peek takes only names, attributes, subscripts, operators, and the functions "
-                    f"{', '.join(READERS)}. Anything else could change results that are saved."
-                )
-            task.may_be_changed = True
-            if task.is_cell:
-                task.notify(Peeked(text))
+        text = query.expression
         value = Future[object]()
         stored = Future[ObjectRef]()
 
         def run() -> None:
             with contextlib.suppress(KeyboardInterrupt):
                 try:
-                    value.set_result(expression.evaluate(variables))
+                    value.set_result(expression.evaluate(variables, lambda: _allow_change(task, text)))
                     stored.set_result(
                         self._session.writer.put_pickled(serialization.serialize(value.result(), text))
                     )
@@ -131,6 +139,7 @@ class Peeks:
                     stored.set_exception(error.with_traceback(None))
 
         thread = threading.Thread(target=run, name="rustray-peek", daemon=True)
+        self._session.send(AskDriver(0, PeekBegins(query.key), query.caller))
         thread.start()
         began = time.monotonic()
         while not wait([stored], POLL_S).done:

@@ -5,8 +5,7 @@ from __future__ import annotations
 import ast
 import builtins
 import dis
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from types import CodeType, FrameType, FunctionType
 from typing import Any
 
@@ -15,14 +14,8 @@ from rustray._base.errors.task_error import is_own_file
 from rustray._base.model.inspection import PEEK_FILE
 from rustray._base.model.option_checks import suggestion
 from rustray._pickling.copies import workspace_globals
+from rustray._worker.peek.guards import GUARDS, Guards
 from rustray._worker.stacks import is_own, locals_of
-
-READERS = "len", "min", "max", "sum", "sorted", "abs", "round", "float", "repr", "type"
-"""The built-in functions that change nothing."""
-_CONSUMERS = "min", "max", "sum", "sorted", "any", "all", "list", "set", "tuple"
-_CHANGING = ast.comprehension, ast.Starred, ast.In, ast.NotIn, ast.NamedExpr, ast.keyword
-"""Besides calls, these may use up an iterator, assign, or call a function as in `key=f`."""
-_OPERAND = "__peek_operand__"
 
 
 def variables_of(stack: Sequence[FrameType], actor: object) -> dict[str, Any]:
@@ -74,40 +67,17 @@ class Expression:
         own = (code for code in (*running, *functions) if is_own_file(code.co_filename))
         return min(missing) if missing <= {name for code in own for name in _assigned_by(code)} else ""
 
-    def may_change(self, variables: dict[str, Any]) -> bool:
-        readers = set(READERS) - variables.keys()
-        return any(
-            ast.unparse(node.func) not in readers
-            if isinstance(node, ast.Call)
-            else isinstance(node, _CHANGING)
-            for node in self._nodes
-        )
+    def evaluate(self, variables: dict[str, Any], before_change: Callable[[], None]) -> object:
+        """Return the value, or raise OptionError. This works only once.
 
-    def evaluate(self, variables: dict[str, Any]) -> object:
-        """Return the value, or raise OptionError. This works only once."""
-        only_reads = not self.may_change(variables)
-
-        def operand(value: Any, is_consumed: bool) -> Any:
-            if only_reads and is_consumed and isinstance(value, Iterator):
-                raise TypeError("this would use up an iterator of the running work")
-            if only_reads and isinstance(value, defaultdict):
-                return dict(value)  # a misspelt key would add an entry
-            # Compiled code such as `sum(itertools.count())` would keep the GIL, so that nothing could interrupt it.
-            return (item for item in value) if is_consumed and isinstance(value, Iterator | range) else value
-
-        def guarded(node: ast.expr, *, is_consumed: bool) -> ast.expr:
-            return ast.Call(ast.Name(_OPERAND, ast.Load()), [node, ast.Constant(is_consumed)], [])
-
-        for node in self._nodes:
-            match node:
-                case ast.Subscript():
-                    node.value = guarded(node.value, is_consumed=False)
-                case ast.Call(ast.Name(name), [first, *_]) if name in _CONSUMERS:
-                    if not isinstance(first, ast.Starred):
-                        node.args[0] = guarded(first, is_consumed=True)
+        `before_change` is called once, before the first step that may change an object. It may raise OptionError.
+        """
+        guards = Guards(self._tree, variables.keys(), before_change)
         try:
             code = compile(ast.fix_missing_locations(self._tree), PEEK_FILE, "eval")
-            return eval(code, variables | {_OPERAND: operand})
+            return eval(code, variables | {GUARDS: guards})
+        except OptionError:
+            raise
         except BaseException as error:  # also `exit()`
             hint = suggestion(error.name or "", list(variables)) if isinstance(error, NameError) else ""
             raise OptionError(f"{self._text}: {type(error).__name__}: {error}.{hint}") from None

@@ -106,9 +106,12 @@ def test_a_peek_returns_although_compiled_code_holds_the_work(notebook: Notebook
         "%%remote -b --name held\nimport itertools\nstarted = True\nwhile started:\n    time.sleep(0.05)"
     )
     shown = notebook.run(
-        "from unittest.mock import patch\nwith patch('rustray._api.peek.PEEK_LIMIT_S', 0):\n"
+        "from unittest.mock import patch\nwith patch('rustray._api.peek_hold.PEEK_LIMIT_S', 0):\n"
         "    %rustray peek held started and -1 in itertools.count()"
     )
     assert "the work is still held" in shown.text["stderr"] and "%rustray cancel" in shown.text["stderr"]
+    assert "started and -1 in itertools.count() was given up" in shown.text["stderr"]
+    later = notebook.run("%rustray peek held started").text["stderr"]
+    assert "has not evaluated started, because the expression of an earlier peek" in later
     notebook.run("%rustray cancel held")
     notebook.wait_until(lambda: notebook.run("rustray.runs('held')[0].state").value != "'running'")
