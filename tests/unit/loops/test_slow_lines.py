@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import sys
 
 import pytest
 
@@ -14,7 +15,14 @@ from rustray._loops.compiler.names import Names
 from rustray._loops.compiler.scope import Variables
 from rustray._loops.compiler.sites import CellSites, Site
 from rustray._loops.kernel.notes.missing_map import ADVICE, MissingMap
-from rustray._loops.kernel.notes.slow_lines import LineTimes, other_lines, watching
+from rustray._loops.kernel.notes.slow_lines import (
+    UNKNOWN,
+    LineTimes,
+    ordered_lines,
+    other_lines,
+    running_line,
+    watching,
+)
 
 OPTIONS = RemoteOptions.from_parsed({})
 CELL = "data = load()\nfor x in xs: f(x)\nfor t in ts:\n    g(t)\nys = [g(y) for y in data]\ndf.apply(g)"
@@ -71,6 +79,32 @@ def test_the_time_of_drawing_does_not_count(module: str, counts: bool) -> None:
     space = {"__name__": module, "watching": watching, "times": times}
     exec("with watching(times, 'cell', 0.0): pass", space)  # the end of the block takes a sample
     assert (times.total_s > 0) == counts
+
+
+@pytest.mark.parametrize(
+    ("source", "late_s", "line"),
+    [
+        ("x = 0\nframe = getframe()\nlook(frame)", 0.0, 3),
+        ("x = 0\nframe = getframe()\nlook(frame)", 0.005, UNKNOWN),
+        ("def slow():\n    look(getframe())\nslow()", 0.005, 3),
+    ],
+)
+def test_a_sample_that_has_waited_for_the_gil_at_a_call_names_no_line(
+    source: str, late_s: float, line: int
+) -> None:
+    lines = []
+    space = {
+        "getframe": sys._getframe,
+        "look": lambda frame: lines.append(running_line(frame, "cell", late_s)),
+    }
+    exec(compile(source, "cell", "exec"), space)
+    assert lines == [line]
+
+
+def test_the_note_for_an_unknown_line_has_only_advice_that_holds_for_each_line() -> None:
+    for advice, end in ({5: "Do this.", 6: "Do this."}, " Do this."), ({5: "Do this.", 6: "Do that."}, ""):
+        note = ordered_lines(advice).sample(6.0, UNKNOWN, 0.0)
+        assert note.endswith(f"and not in parallel.{end}")
 
 
 @pytest.fixture(autouse=True)

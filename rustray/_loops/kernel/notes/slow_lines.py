@@ -1,12 +1,15 @@
 """Measures the lines of a loop's cell that the kernel runs, and reports them while they are slow.
 
 The source cannot show which line is slow. So a thread looks at the running line, as a sampling profiler does.
+If that thread has to wait for the GIL, it gets it only at the next call or at the end of the loop. The time may then
+belong to an earlier line, so such a sample names none.
 """
 
 from __future__ import annotations
 
 import ast
 import contextlib
+import dis
 import functools
 import sys
 import threading
@@ -14,6 +17,7 @@ import time
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
+from types import FrameType
 
 from rustray._base.text import short_duration
 from rustray._cells.code.assigned_names import top_level
@@ -24,6 +28,10 @@ from rustray._loops.compiler.sites import CellSites
 
 SLOW_S = 5.0
 SAMPLE_S = 0.2
+LATE_S = 0.001
+"""A sample that is later has probably waited for the GIL."""
+UNKNOWN = -1
+"""Stands for the line of a sample that does not show it."""
 PLOT_LIBRARIES = "matplotlib", "seaborn", "plotly", "bokeh", "altair", "holoviews"
 
 
@@ -83,8 +91,10 @@ def watching(times: LineTimes, file: str, parallel_s: float) -> Iterator[None]:
         is_last = False
         while not is_last:
             # The rhythm continues over the portions. Otherwise no sample would fall into a short one.
-            is_last = has_ended.wait(SAMPLE_S - times.total_s % SAMPLE_S)
-            line = _running_line(watched, file)
+            pause_s = SAMPLE_S - times.total_s % SAMPLE_S
+            due = time.monotonic() + pause_s
+            is_last = has_ended.wait(pause_s)
+            line = running_line(sys._current_frames().get(watched), file, late_s=time.monotonic() - due)
             if not times.counts_drawing and _is_drawing(watched):
                 times.begin(time.monotonic())
             elif note := times.sample(time.monotonic(), line, parallel_s):
@@ -109,12 +119,28 @@ def _is_drawing(thread: int) -> bool:
     return any(module.partition(".")[0] in PLOT_LIBRARIES for module in modules)
 
 
-def _running_line(thread: int, file: str) -> int:
-    """Return the line of the cell that a thread runs, outside of functions, or 0."""
-    for frame, line in traceback.walk_stack(sys._current_frames().get(thread)):
+def running_line(inner: FrameType | None, file: str, late_s: float) -> int:
+    """Return the line of the cell that a stack runs, outside of functions, or `UNKNOWN`. Return 0 outside the cell."""
+    if inner is None:
+        return 0
+    for frame, line in traceback.walk_stack(inner):
         if frame.f_code.co_filename == file and frame.f_code.co_name == "<module>":
+            if late_s >= LATE_S and _may_follow_other_lines(frame, inner):
+                return UNKNOWN
             return line or 0
-    return 0
+    return UNKNOWN if late_s >= SAMPLE_S else 0  # a whole statement has kept the GIL
+
+
+def _may_follow_other_lines(cell: FrameType, inner: FrameType) -> bool:
+    """Return whether a thread has stopped at the first place of its line at which Python passes on the GIL."""
+    if cell not in (inner, inner.f_back):
+        return False
+    step = next((step for step in dis.get_instructions(inner.f_code) if step.offset >= inner.f_lasti), None)
+    if step is None:
+        return True
+    if inner is not cell:
+        return step.opname == "RESUME"
+    return step.opname.startswith(("CALL", "JUMP_BACKWARD"))
 
 
 def other_lines(
@@ -147,6 +173,9 @@ def ordered_lines(advice: Mapping[int, str]) -> LineTimes:
     """Return the measurement for the replay of a loop. `advice` is `LoopPlan.slow_advice`."""
 
     def explain(line: int) -> str:
-        return f"The slowest is line {line}. {advice.get(line, '')}" if line else ""
+        if line > 0:
+            return f"The slowest is line {line}. {advice.get(line, '')}"
+        remedies = set(advice.values())
+        return remedies.pop() if len(remedies) == 1 else ""
 
     return LineTimes("The ordered lines", explain)
