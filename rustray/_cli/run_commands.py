@@ -47,7 +47,7 @@ def add_commands(parser: Parser) -> None:
     runs.add_argument(
         "name", nargs="?", default="", metavar="NAME|ID", help="show the errors and output of this run"
     )
-    runs.add_flag("--all", "include older runs that have succeeded")
+    runs.add_flag("--all", "include earlier attempts, and older runs that have succeeded")
     runs.add_flag("--json", "print JSON")
     action = runs.add_mutually_exclusive_group()
     action.add_argument("--wait", action="store_true", help="wait for the end of this run, and then show it")

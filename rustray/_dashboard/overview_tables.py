@@ -29,7 +29,7 @@ RUN_TARGET = "run:"
 
 def runs_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "runs", and from "function_metrics" for tasks outside cells and maps."""
-    # A sweep that was run again is no longer a failure. `%rustray runs` still lists its earlier attempts.
+    # A sweep that was run again is no longer a failure. `%rustray runs --all` still lists its earlier attempts.
     replaced = replaced_ids(answers["runs"])
     runs = [run for run in answers["runs"] if run.state == "done" or run.id not in replaced]
     errors = answers["errors"]

@@ -188,8 +188,9 @@ def runs(name: str = "") -> list[RunInfo]:
     >>> table = run.to_pandas()
     """
     listing = RunList.of_session()
-    chosen = [run for run in (listing.named(name) if name else listing.runs) if run.has_elements]
-    chosen.sort(key=lambda run: -run.started)
+    candidates = listing.named(name) if name else listing.runs
+    chosen = [run for run in candidates if run.has_elements]
+    chosen.sort(key=lambda run: run.started, reverse=True)
     return [RunInfo(view, listing.on_disk.get(view.run.id)) for view in listing.views(chosen)]
 
 

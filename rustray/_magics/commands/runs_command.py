@@ -7,7 +7,7 @@ from functools import partial
 from html import escape
 
 from rustray._base.errors import DurableStoreError
-from rustray._base.model.runs import ID_DIGITS, Run
+from rustray._base.model.runs import ID_DIGITS, Run, replaced_ids
 from rustray._base.text import byte_size, clock, counted, short_duration
 from rustray._base.text.table import MAX_SHOWN_ROWS, Column, Table
 from rustray._cells.map_owner import saved_runs_of
@@ -57,10 +57,15 @@ def run_table(listing: RunList, shows_all: bool, command: str) -> RunTable:
     """Return the list for people. Its hints name `command`."""
     listed = listing.runs
     footer = []
-    if not shows_all and (older := [run.id for run in listed if run.state == "done"][MAX_DONE:]):
-        hidden = set(older)
-        listed = [run for run in listed if run.id not in hidden]
-        footer.append(f"and {len(older):,} more that are done: {command} --all")
+    if not shows_all:
+        replaced = replaced_ids(listed)
+        attempts = {run.id for run in listed if run.id in replaced and run.state != "done"}
+        older = set([run.id for run in listed if run.state == "done"][MAX_DONE:])
+        listed = [run for run in listed if run.id not in attempts and run.id not in older]
+        if attempts:
+            footer.append(f"and {counted(len(attempts), 'earlier attempt')}: {command} --all")
+        if older:
+            footer.append(f"and {len(older):,} more that are done: {command} --all")
     # Each row is saved with the notebook, so thousands of rows would take megabytes.
     ended = [run.id for run in listed if run.has_elements and not run.is_active]
     space = max(0, MAX_SHOWN_ROWS - (len(listed) - len(ended)))

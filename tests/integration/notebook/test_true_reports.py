@@ -16,6 +16,8 @@ from rustray._base.model.runs import replaced_ids
 from rustray._base.wire.messages.queries import ListErrors, ListFunctionMetrics, ListRuns
 from rustray._dashboard.overview_tables import runs_table
 from rustray._dashboard.readers import Answers, Progress
+from rustray._dashboard.run_page import page_data
+from rustray._dashboard.run_views import read_run
 from rustray._storage.durable.runs import RunStore, read_all
 from tests.support import eventually
 from tests.support.notebook import Notebook
@@ -175,6 +177,10 @@ def test_a_repaired_loop_without_a_name_is_one_row(notebook: Notebook, query: An
     assert notebook.run(f"len(rustray.runs({old.name!r})[0].to_pandas())").value == "4"
     saved = [stored.run for stored in read_all(RunStore.here().folders()) if stored.run.work == old.work]
     assert replaced_ids(saved) == {old.id}
+    assert str(notebook.run("%rustray runs").value).count("for part in") == 1
+    (new,) = [run for run in query(ListRuns()) if run.work == old.work and run.id != old.id]
+    page = page_data(read_run(query, new.id))
+    assert sorted(page.sources["points"]["x"]) == [0, 1, 2, 3] and "only a part" not in page.notes_html
 
 
 def test_a_hit_of_the_cache_is_the_latest_run_after_a_failure(notebook: Notebook) -> None:

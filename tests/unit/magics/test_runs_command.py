@@ -49,9 +49,22 @@ def test_ended_runs_and_actors_are_not_running_cells():
     assert list_of(RUN._replace(state="done"), actor).running("fit") is None
 
 
+def test_a_repaired_loop_is_one_row() -> None:
+    failed = RUN._replace(
+        kind="map", name="cell_4", state="failed", first_line="for x in xs:", series="5" * 32
+    )
+    listing = list_of(failed, failed._replace(id="b" * 32, name="cell_6", state="done", started=5.0))
+    table = run_table(listing, False, "%rustray runs")
+    assert [row["name"] for row in table] == ["cell_6"]
+    assert "and 1 earlier attempt: %rustray runs --all" in repr(table)
+    assert [row["name"] for row in run_table(listing, True, "%rustray runs")] == ["cell_6", "cell_4"]
+
+
 @pytest.mark.parametrize("shows_all", [False, True])
 def test_thousands_of_runs_do_not_fill_the_notebook(shows_all: bool):
-    failed = [RUN._replace(id=f"{number:032x}", state="failed") for number in range(2000)]
+    failed = [
+        RUN._replace(id=f"{number:032x}", name=f"fit{number}", state="failed") for number in range(2000)
+    ]
     actor = RUN._replace(kind="actor", name="counter", state="alive")
     html = run_table(list_of(*failed, actor), shows_all, "%rustray runs")._repr_html_()
     assert len(html) < 150_000 and "counter" in html and "older ones" in html
