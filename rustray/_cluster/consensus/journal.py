@@ -29,7 +29,9 @@ from rustray._base.wire import disk_format
 
 FORMAT = 2
 """The format of all files of a head, with the meaning of their commands. Increase it if the new code would misread
-existing files. `test_journal_format.py` notices changed fields, but not a changed meaning."""
+existing files. `test_journal_format.py` notices changed fields, but not a changed meaning.
+
+A new command needs no new number, which would refuse all existing files. An earlier version logs it, and skips it."""
 SEGMENT_BYTES = 4 << 20
 
 Entry = tuple[bytes, int, int]
