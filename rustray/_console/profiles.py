@@ -122,15 +122,9 @@ class Profile:
         ]
         width = max((len(row[2]) for row in rows), default=0)
         lines = [f"{share:>5} {time:>10}  {place:<{width}}  {source}" for share, time, place, source in rows]
-        return "\n".join(
-            [
-                self._title(),
-                *calls,
-                *(["Hottest lines of your code"] if lines else []),
-                *lines,
-                *self._notes(),
-            ]
-        )
+        if lines:
+            lines.insert(0, "Hottest lines of your code")
+        return "\n".join([self._title(), *calls, *lines, *self._notes()])
 
     def _repr_html_(self) -> str:
         total = self.seconds

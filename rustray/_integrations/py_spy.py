@@ -18,7 +18,9 @@ from rustray._base.errors.task_error import Frame
 
 Stack = tuple[Frame, ...]
 """The outermost frame comes first. A compiled function may have the line 0."""
-START_S = STOP_S = 5.0
+START_S = 5.0
+STOP_S = 5.0
+"""A task waits at most so long for py-spy to start, and to write its samples."""
 _OPTIONS = "record --format raw --native --idle --threads --full-filenames --rate 50".split()
 _FRAME = re.compile(r"(?!0x)(.+?) \((.*?)(?::(\d+))?\)")
 

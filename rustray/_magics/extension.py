@@ -29,7 +29,7 @@ from rustray._console import tracebacks
 from rustray._integrations.shell_commands import guard_commands, remove_guard
 from rustray._magics.batch_end import wait_after_last_cell
 from rustray._magics.cells.cell_magics import CellMagics, awaiting_loop_cell
-from rustray._magics.commands import commands
+from rustray._magics.commands import live_names
 from rustray._magics.commands.commands import Text
 from rustray._magics.commands.connect import already_connected
 from rustray._magics.commands.line_magic import RUSTRAY, ConsoleMagics
@@ -218,7 +218,7 @@ def attach_completer(shell: InteractiveShell) -> None:
         magic = magic_at(text)
         if magic is None:
             return {"completions": [], "suppress": False}
-        candidates = complete(*magic, lambda kind: commands.names(kind, shell.user_ns))
+        candidates = complete(*magic, lambda kind: live_names.names(kind, shell.user_ns))
         last = split(text)[1]
         candidates = candidates or [name for name in shell.user_ns.copy() if last and name.startswith(last)]
         return {

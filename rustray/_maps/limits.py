@@ -36,7 +36,7 @@ FAILURES_IN_A_ROW = 50
 PROBES = 10
 """At most this many single inputs are tried before the paused groups fail."""
 SHORTAGE_S = 1.0
-"""If batches wait this long and no further worker arrives, the size of the cluster limits the map."""
+"""If batches wait this long and no further worker arrives, the size of the cluster probably limits the map."""
 LARGE_PER_WORKER = 4
 """One element at a time asks for a larger node, and one more for each this many elements that are held back."""
 
@@ -214,10 +214,11 @@ class WorkerShortage[C]:
         if now - self._since < SHORTAGE_S:
             return ""
         self._is_reported = True
+        # On a busy machine, further workers may still be starting. So the note names no limit of the cluster.
         return (
-            f"max_concurrency is {plan.concurrency:,}, but the cluster's CPUs and other resources allow only "
-            f"{self._most:,} at a time. If the code waits for a service, use an `async def` function. It can "
-            "call blocking code with `await asyncio.to_thread(function, x)`."
+            f"max_concurrency is {plan.concurrency:,}, but the cluster has so far run only {self._most:,} at a "
+            "time. Each needs a worker with free CPUs. If the code waits for a service, use an `async def` "
+            "function. It can call blocking code with `await asyncio.to_thread(function, x)`."
         )
 
 

@@ -69,7 +69,8 @@ class GrowingList:
                 self._ends = [items[0], items[last - 1]]
             curves |= self._finish_reading(may_wait=is_last)
         for key, points in curves.items():
-            if key in self.shown or not (key and is_counter(key, points)):
+            is_new_column = bool(key) and key not in self.shown
+            if not (is_new_column and is_counter(key, points)):
                 self.shown[key] = points
 
     def _finish_reading(self, *, may_wait: bool) -> dict[str, Points]:

@@ -85,6 +85,9 @@ def is_counter(key: str, points: Points) -> bool:
     numbers = [number for _at, number in points]
     if not (all(map(float.is_integer, numbers)) and numbers == sorted(numbers)):
         return False
+    if _COUNTER.search(key):
+        return True
     slopes = {(later - number) / (after - at) for (at, number), (after, later) in pairwise(points)}
-    is_even = len(slopes) <= 1 if key.startswith("[:") else slopes <= {0.0}
-    return is_even or bool(_COUNTER.search(key))
+    if key.startswith("[:"):  # the column of a tuple has no name, so only even steps show a counter
+        return len(slopes) <= 1
+    return slopes <= {0.0}  # a constant, such as the size of a batch

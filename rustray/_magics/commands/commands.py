@@ -1,4 +1,4 @@
-"""The commands of `%rustray` that show or cancel something, and the names that completion offers."""
+"""The commands of `%rustray` that show or cancel something."""
 
 from __future__ import annotations
 
@@ -23,27 +23,26 @@ from rustray._api.peek import peek as peek_at
 from rustray._api.status import TIMELINE_FILE
 from rustray._api.status import timeline as write_timeline
 from rustray._base.advice import advise
-from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError, UnsupportedError
-from rustray._base.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
+from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError
 from rustray._base.model.option_checks import type_text, unknown_name
 from rustray._base.model.rows import NODE_LEFT, NodeRow
 from rustray._base.text import counted
 from rustray._base.text.cluster import node_resources
 from rustray._base.text.health import AnyNode, cluster_health
 from rustray._base.text.table import Column, Table
-from rustray._base.wire.messages.queries import GetHealthReport, ListActorNames
+from rustray._base.wire.messages.queries import GetHealthReport
 from rustray._cells.cell_client import known_clients
 from rustray._cells.kernel.arrival import fetch_needed
 from rustray._cells.kernel.cell_inputs import remind
 from rustray._cells.kernel.named_cells import CELLS
 from rustray._cells.kernel.waiting import waiting_table
 from rustray._cells.workspaces import workspace
-from rustray._client.cancellation import Stop, finish_stop, unfinished_tasks
+from rustray._client.cancellation import Stop, finish_stop
 from rustray._client.notebook_identity import adoption_hint, notebook_id, this_notebook
 from rustray._client.objects import ObjectRef
 from rustray._client.objects import task_of as pending_task
 from rustray._client.records import Task
-from rustray._client.session import Session, current, current_or_none, is_connected
+from rustray._client.session import Session, current, current_or_none
 from rustray._client.streams import ObjectRefGenerator
 from rustray._cluster.deploy.cluster import Cluster
 from rustray._console.cells import program_name
@@ -386,76 +385,3 @@ def _refs(value: object, what: str) -> list[Cancellable]:
         if not isinstance(ref, Cancellable):
             raise OptionError(f"%rustray cancel: {what} is {type_text(ref)}, not a ref.")
     return refs
-
-
-# -- completion --------------------------------------------------------------------------------------------
-
-CLUSTERS = "clusters"
-PANELS = "panels"
-LOGS = "logs"
-TASKS = "tasks"
-VALUES = "values"
-WAITING = "waiting"
-QUERY_TIMEOUT_S = 0.3
-"""Maximum number of seconds that a query waits for the head."""
-MAX_NAMES = 20
-"""Maximum number of task ids that are offered."""
-
-Space = dict[str, Any]
-
-
-def names(kind: str, space: Space) -> list[str]:
-    """Return the names of a kind (CLUSTERS, PANELS, ...), [] if they are not available."""
-    try:
-        if kind == CLUSTERS:
-            return [cluster.name for cluster in reversed(clusters.list())]
-        if kind == PANELS:
-            return list(live_panels.PANELS)
-        if kind == WAITING:
-            table = waiting_table(space)
-            return [
-                *(cell.name for cell in table.background()),
-                *table.in_background(),
-                *table.groups(),
-                *table.workspaces,
-            ]
-        cells = space.get(CELLS, {})
-        if kind == LOGS:
-            cluster = connected_cluster()
-            processes = [process.name for process in cluster.processes] if cluster else []
-            return [*_variables(space, ObjectRef), *cells, *processes]
-        refs = _variables(space, ObjectRef, ObjectRefGenerator)
-        if kind == TASKS:
-            return [*refs, *cells, *_task_ids()]
-        return [*refs, *cells, *_variables(space, ActorHandle), *_actors(), *_task_ids()]
-    except RustRayError, OSError:
-        return []  # completion shows no errors
-
-
-def _actors() -> list[str]:
-    if not is_connected():
-        return []
-    session = current()
-    try:
-        names = session.requests.query_within(QUERY_TIMEOUT_S, ListActorNames(session.info["namespace"]))
-    except UnsupportedError:
-        return []
-    return sorted(name for _namespace, name in names if not is_internal_name(name))
-
-
-def _variables(space: Space, *types: type) -> list[str]:
-    """Return the variables with a value of these types or a list of such values, without IPython's own (such as _3)."""
-    found = []
-    for name, value in list(space.items()):
-        first = value[0] if isinstance(value, list) and value else value
-        if not name.startswith("_") and isinstance(first, types):
-            found.append(name)
-    return found
-
-
-def _task_ids() -> list[str]:
-    if not is_connected():
-        return []
-    session = current()
-    tasks = [task for task in unfinished_tasks(session) if not is_internal_code(task.target.name)]
-    return [task_of(make_object_id(session.client, task.number, 0)).hex() for task in tasks[:MAX_NAMES]]

@@ -29,7 +29,7 @@ from rustray._console.tracebacks import format_frames, name_cell, render_called,
 from rustray._magics.commands import commands, connect, get_command, runs_command
 from rustray._magics.commands.adopt import adopt
 from rustray._magics.commands.attach import attach
-from rustray._magics.commands.commands import CLUSTERS, LOGS, PANELS, TASKS, VALUES, WAITING
+from rustray._magics.commands.live_names import CLUSTERS, LOGS, PANELS, TASKS, VALUES, WAITING
 from rustray._maps.saved import results
 from rustray.util import state
 
@@ -109,7 +109,7 @@ runs = RUSTRAY.add_command(
     python="rustray.runs()",
 )
 runs.add_argument("name", nargs="?", metavar="NAME|ID", help="show the errors and output of this run")
-runs.add_flag("--all", "include older runs that have succeeded")
+runs.add_flag("--all", "include earlier attempts, and older runs that have succeeded")
 runs.add_flag("--clear", "remove the saved runs of this name, or all of them")
 
 get = RUSTRAY.add_command(

@@ -19,7 +19,7 @@ from rustray._client import session
 from rustray._client.session import auto_init, set_current
 from rustray._cluster.deploy.registry import is_name
 from rustray._magics.cells.cell_magics import CellMagics
-from rustray._magics.commands import commands, connect
+from rustray._magics.commands import commands, connect, live_names
 from rustray._magics.commands.attach import Attached
 from rustray._magics.commands.line_magic import RUSTRAY, ConsoleMagics, evaluator, short_errors
 from rustray._magics.extension import complete, magic_at
@@ -186,11 +186,11 @@ def test_expressions() -> None:
 # -- completion ----------------------------------------------------------------------------------------------
 
 EXISTING = {
-    commands.CLUSTERS: ["work", "test"],
-    commands.PANELS: ["tasks", "nodes", "cluster"],
-    commands.LOGS: ["head-1", "node-7"],
-    commands.TASKS: ["ref", "00ab"],
-    commands.VALUES: ["ref", "counter", "00ab"],
+    live_names.CLUSTERS: ["work", "test"],
+    live_names.PANELS: ["tasks", "nodes", "cluster"],
+    live_names.LOGS: ["head-1", "node-7"],
+    live_names.TASKS: ["ref", "00ab"],
+    live_names.VALUES: ["ref", "counter", "00ab"],
 }
 
 
@@ -295,8 +295,8 @@ def test_completion_in_a_shell(shell: InteractiveShell) -> None:
 def test_unavailable_live_names_are_left_out(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("JUPYTER_RUNTIME_DIR", str(tmp_path / "none" / "there"))
     for kind in EXISTING:
-        assert isinstance(commands.names(kind, {"_": 1, "x": [2]}), list)
-    assert commands.names(commands.LOGS, {}) == []
+        assert isinstance(live_names.names(kind, {"_": 1, "x": [2]}), list)
+    assert live_names.names(live_names.LOGS, {}) == []
 
 
 def test_the_extension_is_unloaded_and_loaded_again() -> None:
@@ -334,3 +334,11 @@ def test_a_stop_during_pickling_has_no_notes_of_python() -> None:
     with pytest.raises(KeyboardInterrupt) as stop, short_errors():
         pickle.dumps({"records": [Stopper()]})
     assert stop.value._render_traceback_() == ["KeyboardInterrupt: the cell was stopped"]
+
+
+def test_completion_runs_no_code_of_a_proxy() -> None:
+    class Proxy:
+        def __getattribute__(self, name: str) -> object:
+            raise RuntimeError("not configured")
+
+    assert live_names.names(live_names.VALUES, {"settings": Proxy(), "all": [Proxy()]}) == []
