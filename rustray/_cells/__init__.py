@@ -11,6 +11,5 @@ Start with `cell_input`, and then read `worker_cell` and `cell_server`.
 - `cell_input`: the record that a worker gets. docs/internals/cells.md follows it there and back.
 - `worker_cell`, `workspace_cell`, `workspace_value`: run the source of a cell in a worker or a workspace.
 - `variables`: finds and pickles the variables that a cell returns.
-- `curves`: finds the lists that grow in a running cell.
 - `workspaces`: processes that keep their variables.
 """

@@ -217,7 +217,7 @@ PANELS = {
             lambda answers, _now: answers["curves"],
             tabs=("curves",),
             is_on_engines=False,
-            hint="The growing lists of running and recent cells. Click a curve or a name to open the page of its cell.",
+            hint="The growing lists of recent cells and iterations. Click a curve or a name to open its page.",
         ),
         Panel("errors", "Errors", ("errors", "runs"), errors_table, tabs=("errors",)),
         Panel("nodes", "Nodes", ("report", "node_metrics"), nodes_table, tabs=("nodes",)),

@@ -10,7 +10,7 @@ from html import escape
 from itertools import pairwise
 from typing import NamedTuple
 
-from rustray._base.model.previews import Preview, Sample, is_not_finite
+from rustray._base.model.previews import MAX_CURVES, Preview, Sample, is_not_finite
 from rustray._base.model.runs import RunningInput
 from rustray._base.text import byte_size, colours, duration
 from rustray._base.text.table import html_table
@@ -21,7 +21,7 @@ from rustray._maps.preview.cells import cell_text, input_name
 from rustray._maps.preview.charts import Chart, Glyph, chart_of, heat_map, notes_of
 from rustray._maps.preview.collector import MAX_RUNNING
 from rustray._maps.preview.columns import Column, Kind
-from rustray._maps.preview.curves import curve_charts, curve_notes
+from rustray._maps.preview.curves import curve_charts, curve_notes, element_charts, element_notes
 from rustray._maps.preview.table import Table
 
 Source = Mapping[str, Sequence[object]]
@@ -78,10 +78,10 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
     """Return None if the run has no preview. The names are the user's choice for the x axis and the first plot."""
     preview = Preview.unpack(view.details.preview)
     if charts := curve_charts(preview):
-        frames, sources = _drawn(charts)
-        return PageData(Drawing(frames, None), [], "", "", sources, curve_notes(preview, charts), "")
+        return _only_curves(charts, curve_notes(preview, charts))
+    curves = element_charts(preview)[:MAX_CURVES]
     if not preview.samples:
-        return None
+        return _only_curves(curves, element_notes(preview)) if curves else None
     table = Table.of(preview)
     memory = Column.of("memory (MiB)", [sample.memory / 2**20 or None for sample in table.samples])
     candidates = [*table.inputs, *table.values, table.time, memory, table.position]
@@ -104,7 +104,7 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
         if has_lanes
         else _shares(preview, view.run.usage.workers)
     )
-    frames, sources = _drawn(charts)
+    frames, sources = _drawn([*curves, *charts])
     sources["bars"] = {
         **columns(_Bar._fields, bars),
         "time": [duration(max(0.0, bar.end - bar.start)) for bar in bars],
@@ -115,9 +115,14 @@ def page_data(view: RunView, x_name: str = "", y_name: str = "") -> PageData | N
         x=x.name,
         y=ys[0].name,
         sources=sources,
-        notes_html=notes_of(preview, charts),
+        notes_html="<br>".join(filter(None, [element_notes(preview), notes_of(preview, charts)])),
         table_html=_slowest_html(table.samples),
     )
+
+
+def _only_curves(charts: Sequence[Chart], notes_html: str) -> PageData:
+    frames, sources = _drawn(charts)
+    return PageData(Drawing(frames, None), [], "", "", sources, notes_html, "")
 
 
 def _drawn(charts: Sequence[Chart]) -> tuple[list[Frame], dict[str, Source]]:
@@ -134,12 +139,15 @@ def _drawn(charts: Sequence[Chart]) -> tuple[list[Frame], dict[str, Source]]:
 
 
 def _points(chart: Chart) -> Source:
-    """`mark` is the x of a failure or a NaN."""
+    """`mark` is the x of a failure or a NaN. A line consists of the segments to the next points."""
     xs = _places(chart.x)
+    ys = _places(chart.y)
+    segments = {"next_x": [*xs[1:], None], "next_y": [*ys[1:], None]} if chart.glyph == "lines" else {}
     rows = zip(xs, chart.samples, chart.y.cells, strict=True)
     return {
         "x": xs,
-        "y": _places(chart.y),
+        "y": ys,
+        **segments,
         "input": list(map(_name, chart.samples)),
         "row": list(map(_row_text, chart.samples)),
         "colour": chart.colours,

@@ -61,8 +61,10 @@ def item(drawing: Drawing) -> dict[str, Any]:
     """Return the plots and the timeline, in the format of BokehJS's `embed_item`."""
     # Plots with the same axis zoom together.
     x_ranges: dict[str, DataRange1d] = defaultdict(lambda: DataRange1d(renderers=[]))
-    is_cell = drawing.has_lanes is None  # its lists differ in their lengths
-    plots = [_chart(frame, x_ranges[frame.name if is_cell else frame.glyph]) for frame in drawing.frames]
+    plots = []
+    for frame in drawing.frames:
+        axis = frame.name if frame.glyph == "lines" else frame.glyph  # lists differ in their lengths
+        plots.append(_chart(frame, x_ranges[axis]))
     per_row = PER_ROW if len(plots) != PER_ROW + 1 else 2
     rows = [
         row(plots[at : at + per_row], sizing_mode="stretch_width") for at in range(0, len(plots), per_row)
@@ -88,9 +90,9 @@ def _chart(frame: Frame, x_range: DataRange1d) -> figure:
     plot.extra_x_scales = {"bins": LinearScale()}
     bins = _source(f"{frame.name} bins", "low", "high", "length")
     plot.quad(0, "length", "high", "low", source=bins, color=GREY, alpha=0.4, x_range_name="bins")
-    points = _source(frame.name, "x", "y", "input", "row", "colour", "mark", "marker")
+    points = _source(frame.name, "x", "y", "next_x", "next_y", "input", "row", "colour", "mark", "marker")
     if frame.glyph == "lines":
-        plot.line("x", "y", source=points, color=GREY)
+        plot.segment("x", "y", "next_x", "next_y", source=points, color="colour", line_width=1.5)
     dots: Any
     if frame.glyph == "dots":
         x_range.range_padding = 2.5 * HISTOGRAM_SHARE

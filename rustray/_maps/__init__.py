@@ -10,7 +10,8 @@ The job runs in the *owner* of the tasks. The owner is the driver itself, or the
 survives a restart of the kernel. The owner never unpickles an input or a value.
 
 `saved/` saves finished values. The driver, the job and the workers share it, and the modules beside these folders.
-`loops/` has what a plain loop does differently. Pools also use `plan` and `paces`.
+`loops/` has what a plain loop does differently, and `curves/` finds the lists that grow in a cell or an element.
+Pools also use `plan` and `paces`.
 
 Start with `driver/run.py`, and then read `job/core.py`.
 """

@@ -70,3 +70,8 @@ class Colours(dict[str, str]):
 def of_share(share: float) -> str:
     """Return the colour of `SCALE` for a number from 0 to 1."""
     return SCALE[round(share * (len(SCALE) - 1))]
+
+
+def pale(colour: str) -> str:
+    """Return the colour for something that has ended. It is translucent, so it suits both themes."""
+    return f"{colour}59"

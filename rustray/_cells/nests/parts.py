@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from rustray._base.model.previews import Preview
+from rustray._base.model.previews import MAX_DRAWN, Preview
 from rustray._base.model.runs import CellPart, Run, RunDetails, RunningInput
 from rustray._maps.preview.cells import cells_of, input_name
 from rustray._maps.preview.collector import WORK_STEPS
@@ -67,6 +67,7 @@ class NestRecord(NamedTuple):
                 output=(self.details.output + details.output)[-OUTPUT_CHARS:],
                 notes=list(dict.fromkeys([*self.details.notes, *details.notes]))[-MAX_NOTES:],
                 running=running,
+                has_curves=self.details.has_curves or details.has_curves,
             ),
         )
 
@@ -89,7 +90,13 @@ class NestRecord(NamedTuple):
             for at, sample in enumerate(own.samples)
         ]
         work = [*earlier.work, *((start + at, self.run.usage.work_s + work_s) for at, work_s in own.work)]
+        drawn = [
+            *earlier.drawn,
+            *(one._replace(element=first + one.element, inputs={**outer, **one.inputs}) for one in own.drawn),
+        ]
         preview = own._replace(
+            drawn=drawn[-MAX_DRAWN:],
+            undrawn=earlier.undrawn + own.undrawn + max(0, len(drawn) - MAX_DRAWN),
             samples=[*earlier.samples, *samples],
             not_finite=Counter(earlier.not_finite) + Counter(own.not_finite),
             is_thinned=earlier.is_thinned or own.is_thinned,

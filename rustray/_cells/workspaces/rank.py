@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 import rustray._pickling as serialization
 from rustray import kv
 from rustray._base.system.gpus import CUDA_VARIABLE, device_variable
-from rustray._cells.curves.watch import watching_curves
 from rustray._integrations.settings.cell_settings import keeping_changes
 from rustray._integrations.settings.task_settings import task_settings
 from rustray._integrations.torch_store import listen_on_loopback
+from rustray._maps.curves.sender import watching_curves
 from rustray._maps.kinds import CellCall
 from rustray._pickling import Packed, modules
 from rustray._pickling.copies import keep_changes, workspace_globals

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rustray._base.model.previews import Preview, Sample
+from rustray._base.model.previews import ElementCurves, Preview, Sample
 from rustray._base.model.runs import CellPart, Run, RunDetails, RunningInput, RunUsage
 from rustray._cells.nests.parts import NestRecord, Part
 from rustray._cells.nests.saved import UNFINISHED, find_run, saved_runs
@@ -103,3 +103,14 @@ def test_the_last_execution_of_0_12_counts_the_removed_ones(tmp_path: Path) -> N
     save(store, part(3), RECEIVED)
     stored = saved_runs(store)[0].read()
     assert stored and (stored.run.done, stored.run.total, stored.run.part.number) == (24, 24, 3)
+
+
+def test_the_curves_of_earlier_executions_stay() -> None:
+    drawn = [ElementCurves(at, {"trial": at}, {"losses": [(0, 1.0)]}, "#000000") for at in range(8)]
+    details = RunDetails(preview=Preview(drawn=drawn).pack(), has_curves=True)
+    nest = NEST
+    for number in range(1, 8):
+        nest = nest.plus(part(number, size=number)._replace(details=details))
+    nest = nest.plus(part(8, size=8))
+    assert nest.details.has_curves and (len(nest.preview.drawn), nest.preview.undrawn) == (50, 6)
+    assert nest.preview.drawn[-1][:2] == (55, {"size": 7, "trial": 7})

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 
-from rustray._base.model.previews import Preview
+from rustray._base.model.previews import ElementCurves, Preview
 from rustray._base.model.runs import Run
+from rustray._base.text import colours
 from rustray._dashboard.curve_tables import CellCurves
 from rustray._dashboard.plain_view import rows_of
 
@@ -39,3 +40,32 @@ def test_runs_with_one_name_differ_in_the_legend() -> None:
     reader = CellCurves()
     reader.add([cell(1, "small", losses=[1.0]), cell(2, "small", losses=[1.0])], 0.0)
     assert len({row["cell"] for row in rows_of(reader.current(0.0), "legend")}) == 2
+
+
+def search(number: int, count: int, *, running: int) -> tuple[Run, bytes]:
+    run = cell(number, f"search{number}")[0]._replace(kind="map")
+    drawn = [
+        ElementCurves(at, {"rate": at}, {"losses": [(0, 1.0)]}, colours.BLUE, is_running=at < running)
+        for at in range(count)
+    ]
+    return run, Preview(drawn=drawn).pack()
+
+
+def test_each_iteration_has_a_line_beside_the_cells() -> None:
+    reader = CellCurves()
+    reader.add([cell(1, losses=[1.0]), search(2, 2, running=1)], 0.0)
+    table = reader.current(0.0)
+    assert table["plots"]["name"] == ["losses"]
+    assert [(row["cell"], row["color"], row["state"]) for row in rows_of(table, "legend")] == [
+        ("search2 rate=1", colours.pale(colours.BLUE), "ended"),
+        ("search2 rate=0", colours.BLUE, "running"),
+        ("cell_1", colours.ORANGE, "running"),
+    ]
+
+
+def test_the_limit_holds_for_all_maps_together() -> None:
+    reader = CellCurves()
+    reader.add([search(1, 40, running=1), search(2, 40, running=0)], 0.0)
+    table = reader.current(0.0)
+    assert len(table["lines"]["cell"]) == 50 and "search1 rate=0" in table["lines"]["cell"]
+    assert table["note"]["text"] == ["Only the curves of 50 of 80 inputs are drawn."]

@@ -6,7 +6,7 @@ import json
 import math
 import zlib
 
-from rustray._base.model.previews import Preview, Sample
+from rustray._base.model.previews import ElementCurves, Preview, Sample
 from rustray._base.model.runs import Run, RunDetails, RunningInput, RunUsage
 from rustray._dashboard.run_page import Scale, code_html, page_data
 from rustray._dashboard.run_views import RunView
@@ -72,3 +72,13 @@ def test_no_tag_of_the_user_is_raw() -> None:
     data = page_data(VIEW)
     for html in data.notes_html, data.table_html, code_html(VIEW):
         assert "&lt;img" in html and "<img" not in html
+
+
+def test_the_curves_of_elements_appear_before_and_beside_the_first_results() -> None:
+    drawn = [ElementCurves(at, {"rate": at}, {"losses": [(0, 2.0), (1, at)]}, "#000000") for at in (3, 4)]
+    for samples in [], SAMPLES:
+        data = page_data(RunView(VIEW.run, RunDetails(preview=Preview(samples, drawn=drawn).pack())))
+        assert data.drawing.frames[0].title == "losses" and "rate=4" in data.notes_html
+        points = data.sources["points"]
+        assert points["y"] == [2, 3, None, 2, 4, None] and points["next_y"] == [3, None, 2, 4, None, None]
+        assert points["input"][3] == "rate=4" and ("bars" in data.sources) == bool(samples)

@@ -6,8 +6,8 @@ import operator
 from collections import deque
 from typing import NamedTuple
 
-from rustray._cells.curves.points import numbers_in
-from rustray._cells.curves.search import Items
+from rustray._maps.curves.points import numbers_in
+from rustray._maps.curves.search import Items
 
 COMPARED = 8
 """This many items are compared at each end of a list."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from rustray._cells.curves.points import columns_of
 from rustray._integrations.torch_scalars import ScalarCopy, is_gpu_scalar
+from rustray._maps.curves.points import columns_of
 
 Columns = dict[str, Sequence[Any]]
 

@@ -15,9 +15,9 @@ import pytest
 
 from rustray._base.model.previews import MAX_CURVES
 from rustray._base.wire.messages.tasks import Curves
-from rustray._cells.curves import readings
-from rustray._cells.curves.points import BUCKETS
-from rustray._cells.curves.watch import NUMBERS_PER_SCAN, CurveWatch
+from rustray._maps.curves import readings
+from rustray._maps.curves.points import BUCKETS
+from rustray._maps.curves.watch import NUMBERS_PER_SCAN, CurveWatch
 from rustray._worker.stacks import stack_of
 
 

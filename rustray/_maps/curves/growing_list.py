@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from rustray._cells.curves.growth import is_window
-from rustray._cells.curves.points import Points, extended, is_counter, numbers_in
-from rustray._cells.curves.readings import Reading
-from rustray._cells.curves.search import Items
+from rustray._maps.curves.growth import is_window
+from rustray._maps.curves.points import Points, extended, is_counter, numbers_in
+from rustray._maps.curves.readings import Reading
+from rustray._maps.curves.search import Items
 
 ROW_COST = 4
 """A number in a row or in a tensor counts as this many plain numbers."""

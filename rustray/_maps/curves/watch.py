@@ -1,12 +1,9 @@
-"""Looks at a running cell every few seconds, and sends the curves of its growing lists to the owner of the cell."""
+"""Follows the growing lists of a running cell or element from scan to scan, and keeps their curves."""
 
 from __future__ import annotations
 
 import contextlib
-import math
 import re
-import threading
-import time
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import islice
@@ -15,22 +12,16 @@ from typing import Any
 
 from rustray._base.model.previews import MAX_CURVES
 from rustray._base.wire.messages.tasks import Curves
-from rustray._cells.curves.endings import EndingWatch
-from rustray._cells.curves.growing_list import GrowingList
-from rustray._cells.curves.growth import Sighting
-from rustray._cells.curves.points import Points, numbers_in
-from rustray._cells.curves.search import Items, find_lists, find_own_code
-from rustray._client.session import current
+from rustray._maps.curves.endings import EndingWatch
+from rustray._maps.curves.growing_list import GrowingList
+from rustray._maps.curves.growth import Sighting
+from rustray._maps.curves.points import Points, numbers_in
+from rustray._maps.curves.search import Items, find_lists, find_own_code
 from rustray._maps.preview.cells import shortened
-from rustray._worker.channel import running
-from rustray._worker.stacks import is_own, locals_of, stack_of
-from rustray._worker.time_limits import frame_of
+from rustray._worker.stacks import is_own, locals_of
 
-FIRST_S = 1.0
-"""A shorter cell pays nothing."""
-SCAN_S = 2.0
 NUMBERS_PER_SCAN = 40_000
-"""Reading this many plain numbers takes at most 0.5 % of `SCAN_S`."""
+"""Reading this many plain numbers takes at most 0.5 % of `sender.SCAN_S`."""
 MAX_FILLINGS = 10
 """Of a list that is filled several times, as for each fold, this many curves are kept."""
 
@@ -214,43 +205,3 @@ class CurveWatch:
                 label = f" ({_age_label(age)})" if len(shown) > 1 else ""
                 for key, points in shown[age].items():
                     yield shortened(name + key) + label, points
-
-
-@contextlib.contextmanager
-def watching_curves(space: dict[str, Any]) -> Iterator[None]:
-    """Send the curves of the cell that runs in this block. The thread that calls the worker's ticks does the scans."""
-    session = current()
-    task = running.get()
-    assert task is not None
-    task.is_cell = True
-    thread = threading.get_ident()
-    lock = threading.Lock()
-    watch = CurveWatch(space)
-    first = due = time.monotonic() + FIRST_S
-
-    def send(stack: Sequence[FrameType], *, is_last: bool = False) -> None:
-        if curves := watch.scan(stack, is_last=is_last):
-            task.notify(curves)
-            task.channel.flush()
-
-    def tick() -> None:
-        nonlocal due
-        with lock:
-            if time.monotonic() >= due:
-                due = time.monotonic() + SCAN_S
-                send(stack_of(frame_of(thread)))
-
-    if not session.backend.can_inspect:
-        yield
-        return
-    try:
-        session.on_tick.append(tick)
-        yield
-    finally:
-        session.on_tick.remove(tick)
-        with lock:
-            has_scanned = due > first
-            due = math.inf  # a tick may have begun already
-            watch.close()
-            if has_scanned:
-                send([], is_last=True)

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from itertools import chain, groupby, pairwise
 from typing import Any
 
+from rustray._base.model.previews import Curve
 from rustray._integrations.torch_scalars import is_gpu_scalar
 
 Points = list[tuple[int, float]]
@@ -76,6 +77,18 @@ def extended(points: Points, indices: range, values: Sequence[Any]) -> Points:
     points = points.copy()
     for at in range(0, len(values), size):
         points += _extremes(indices[at : at + size], values[at : at + size])
+    return _thinned(points, width)
+
+
+def coarser(curve: Curve, buckets: int) -> Points:
+    """Thin a curve to at most so many stretches. It keeps its ends."""
+    points = [(at, number) for at, number in curve]
+    if len(points) <= 2 * buckets:
+        return points
+    return [points[0], *_thinned(points[1:-1], width=1 + points[-1][0] // buckets), points[-1]]
+
+
+def _thinned(points: Points, width: int) -> Points:
     buckets = (zip(*bucket, strict=True) for _key, bucket in groupby(points, lambda point: point[0] // width))
     return [point for bucket in buckets for point in _extremes(*bucket)]
 
