@@ -42,6 +42,7 @@ from rustray._base.wire.messages.tasks import (
     CancelTask,
     ItemsTaken,
     Printed,
+    RecipeLoaded,
     ReturnTasks,
     RunTasks,
     StreamItem,
@@ -120,6 +121,7 @@ class ClientLease:
     job_time: SlurmJobTime | None = None  # as it was at `received`
     slurm_job: str = ""
     is_job_suspended: bool = False
+    labels: set[bytes] = field(default_factory=set)  # of the values that its worker has, or was asked to load
     received: float = field(init=False)
 
     def __post_init__(self) -> None:
@@ -157,6 +159,27 @@ class ClientLease:
                 pickle.dumps(code.process_context),
             )
             self.connection.send([function, RunTasks(batch, self.project.packed)])
+
+    def warm_up(self, task: Task, labels: set[bytes]) -> None:
+        self.labels |= labels
+        self.target.warming.add(self)
+        self.send([task])
+
+    def is_warm_up_in(self, message: TasksDone | TasksReturned) -> bool:
+        if self not in self.target.warming:
+            return False
+        if isinstance(message, TasksReturned):
+            return any(number in self.in_flight for number in message.numbers)
+        return any(answer.number in self.in_flight for answer in message.answers)
+
+    def end_warm_up(self) -> None:
+        """Forget the warm-up, however it has ended. Its result has no reader."""
+        self.target.warming.remove(self)
+        self.in_flight.clear()
+        if self.state is STALLED:
+            self.state = OPEN
+        self.target.idle[self.id] = self
+        self.idle_since = clock.now()
 
     def run_s(self, task: Task) -> float | None:
         started = self.page.started
@@ -272,6 +295,7 @@ class LeaseManager:
         self.lock = lock
         self.tasks = tasks
         self.send = link.send
+        self.next_number = link.next_number
         self._reactor = reactor
         self._on_output = on_output
         self._classes: WeakValueDictionary[bytes, SchedulingClass] = WeakValueDictionary()
@@ -342,6 +366,7 @@ class LeaseManager:
         logs.debug("lease %d: received for %s(), with worker %d", number, target.name, new.worker)
         lease.job_time = new.job_time
         lease.slurm_job = new.slurm_job
+        lease.labels = set(new.labels)
         with self.lock:
             self._leases[number] = lease
             target.leases.append(lease)
@@ -474,6 +499,10 @@ class LeaseManager:
         with self.lock:
             for message in messages:
                 match message:
+                    case TasksDone() | TasksReturned() if lease.is_warm_up_in(message):
+                        lease.end_warm_up()
+                    case TaskNotice(notice=RecipeLoaded(label=label)):
+                        lease.labels.add(label)
                     case TasksDone():
                         self._on_done(lease, message)
                     case StreamItem() if task := lease.in_flight.get(message.number):
@@ -555,6 +584,9 @@ class LeaseManager:
     def _remove(self, lease: ClientLease) -> None:
         target = lease.target
         lease.state = CLOSED
+        if lease in target.warming:
+            lease.end_warm_up()
+            target.recipes = ()  # if the loading kills each worker, a call must fail with that error
         del self._leases[lease.id]
         target.leases.remove(lease)
         target.idle.pop(lease.id, None)

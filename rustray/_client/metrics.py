@@ -91,7 +91,7 @@ def _tasks_of(target: SchedulingClass, caller_of: CallerOf) -> list[OwnerMetrics
     busy = defaultdict(list)
     oldest = {}
     for lease in target.leases:
-        if lease.in_flight and lease.code:
+        if lease.in_flight and lease.code and lease not in target.warming:
             busy[lease.code.name].append(lease)
             oldest[lease.code.name] = next(iter(lease.in_flight.values()))
     return _waiting(target.queue, caller_of) + [

@@ -23,6 +23,7 @@ from rustray._base.wire.messages.tasks import Stored
 from rustray._client import clock
 from rustray._client.functions import Code
 from rustray._client.records import BLOCK, CLOSED, OPEN, REVOKED, UNKNOWN_BYTES, Entry, Task, TaskMetrics
+from rustray._client.warm_ups import is_warm_up, warm_up_for
 
 if TYPE_CHECKING:
     from rustray._client.leases import ClientLease, LeaseManager
@@ -53,6 +54,8 @@ class SchedulingClass:
         self.name = code.name
         self.is_counted = not code.is_batch
         self.spec = spec
+        self.recipes = () if code.is_batch else spec.get("recipes", ())
+        """The labels for `warm_ups`. The function of a map arrives only with its batches."""
         self.queue: deque[Task] = deque()
         """The waiting tasks. Any thread may append without the lock. So code that iterates over it uses a copy."""
         self._cancelled = 0
@@ -72,6 +75,7 @@ class SchedulingClass:
         # Only `_client.leases` changes the following attributes.
         self.leases: list[ClientLease] = []
         self.idle: dict[LeaseNumber, ClientLease] = {}  # leases without a task, the longest idle first
+        self.warming: set[ClientLease] = set()  # leases whose only task is a warm-up
         self.has_remote_leases = False  # whether another node has granted a lease
         self.false_starts = 0  # workers in a row that have died before they started a task
         self.limiting_memory = 0  # the bytes of one task, once they have limited how many run at once
@@ -156,6 +160,8 @@ class SchedulingClass:
     def _needed(self) -> int:
         queued = self.queued
         needed = queued + len(self.leases) - len(self.idle)
+        if self.warming:  # each of these workers stands for a waiting task
+            needed -= min(queued, len(self.warming))
         if not queued:
             return needed
         self._max_demand = min(MAX_DEMAND, self._manager.allowed_leases(self))
@@ -227,12 +233,18 @@ class SchedulingClass:
         self._may_collect = 0
         share = -(-len(queue) // max(1, len(self.leases)))
         depth = 1 if self.code.is_batch else self.run_times.depth
-        while queue and (lease := self._last_idle()):
+        cold = self._cold_leases() if self.recipes else {}
+        while queue and (lease := self._last_idle(cold)):
             self._send_to(lease, min(depth, max(1, share)))
+        if cold:
+            self._warm_up(cold)
         if depth == 1 or (self.idle and not queue):
             return
         # Short tasks may also wait at busy workers. The worker with the fewest tasks comes first.
-        busy = [(len(lease.in_flight), lease.id, lease) for lease in self.leases if lease.state is OPEN]
+        ready = self.leases
+        if cold or self.warming:
+            ready = [lease for lease in ready if lease not in cold and lease not in self.warming]
+        busy = [(len(lease.in_flight), lease.id, lease) for lease in ready if lease.state is OPEN]
         heapq.heapify(busy)
         while busy:
             load, _id, lease = busy[0]
@@ -243,10 +255,20 @@ class SchedulingClass:
             self._send_to(lease, min(depth - load, max(1, share)))
             heapq.heapreplace(busy, (len(lease.in_flight), lease.id, lease))
 
-    def _last_idle(self) -> ClientLease | None:
+    def _cold_leases(self) -> dict[ClientLease, set[bytes]]:
+        """Return the leases whose workers lack values, each with the labels of these values: see `warm_ups`."""
+        used = {label for lease in self.leases for label in lease.labels}.intersection(self.recipes)
+        return {lease: used - lease.labels for lease in self.leases if not used <= lease.labels}
+
+    def _warm_up(self, cold: Mapping[ClientLease, set[bytes]]) -> None:
+        for lease, labels in cold.items():
+            if lease.state is OPEN and not lease.in_flight and len(self.warming) < self.queued:
+                lease.warm_up(warm_up_for(self.queue[0], self._manager.next_number(), labels), labels)
+
+    def _last_idle(self, cold: Container[ClientLease]) -> ClientLease | None:
         """Return the open lease that has become idle last. So surplus leases stay idle, and are returned."""
         for lease in reversed(self.idle.values()):
-            if lease.state is OPEN:
+            if lease.state is OPEN and lease not in cold:
                 return lease
         return None
 
@@ -291,7 +313,7 @@ class SchedulingClass:
 
     def unfinished(self) -> list[Task]:
         sent = (task for lease in self.leases for task in lease.in_flight.values())
-        return [task for task in (*tuple(self.queue), *sent) if not task.ended]
+        return [task for task in (*tuple(self.queue), *sent) if not (task.ended or is_warm_up(task))]
 
     def describe(self, task: Task) -> Description:
         lease = cast("ClientLease | None", task.sent_to)

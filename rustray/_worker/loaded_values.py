@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import itertools
 import os
 import sys
 import threading
@@ -20,11 +21,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from rustray._base.errors import OptionError
 from rustray._base.model.option_checks import type_text
 from rustray._base.wire.messages.client_node import ValuesLoaded
+from rustray._base.wire.messages.tasks import RecipeLoaded
 from rustray._client.records import Running
 from rustray._client.session import current_or_none
 from rustray._fingerprints import Uncacheable
@@ -76,6 +78,9 @@ _loaded: dict[bytes, _Loaded] = {}
 """The values of this process by their labels."""
 _created: WeakKeyDictionary[PerWorker[Any], bool] = WeakKeyDictionary()
 """The recipes of this process, except those of its tasks' senders, and whether `_existing` has not seen each."""
+_received: WeakValueDictionary[int, PerWorker[Any]] = WeakValueDictionary()
+"""The unpickled recipes, the oldest first."""
+_arrivals = itertools.count()
 _wanted: list[bytes] = []
 """The labels of all recipes that existed in the sender of the last used recipe."""
 
@@ -180,6 +185,8 @@ class PerWorker[T]:
         if self._watch is not None:
             self._watch = Watch(self.recipe)
         _report()
+        if task is not None and _has_lease():
+            task.notify(RecipeLoaded(self._label))
 
     def label(self) -> bytes:
         if not self._senders_labels:
@@ -200,7 +207,17 @@ class PerWorker[T]:
 
 @stable_name("per_worker_recipe")
 def _empty_recipe() -> PerWorker[Any]:
-    return object.__new__(PerWorker)
+    recipe = _received[next(_arrivals)] = object.__new__(PerWorker)
+    return recipe
+
+
+def warm_up(*labels: str) -> None:
+    """Load these values of the function that has just arrived, before its first call: see `_client.warm_ups`."""
+    newest = {recipe._label.hex(): recipe for recipe in _received.copy().values()}
+    for label in labels:
+        if label in newest:
+            with contextlib.suppress(Exception):  # a call that needs the value loads it again, and fails
+                newest[label]()
 
 
 class _RecipeHasher(PartHasher):
@@ -261,6 +278,11 @@ def free_values(labels: set[bytes] | None = None) -> None:
         # The modules of a model refer to each other, and the next model may need their memory.
         gc.collect()
         _report()
+
+
+def _has_lease() -> bool:
+    session = current_or_none()
+    return session is not None and session.backend.has_leases and session.hooks.hosted_actor is None
 
 
 def _report() -> None:

@@ -38,6 +38,7 @@ from rustray._base.wire.messages.node_zygote import NO_THREAD
 from rustray._base.wire.messages.queries import Debug, EditActor, ListReceivedClasses, StillThere
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._base.wire.messages.tasks import (
+    WARM_UP,
     Call,
     CallRetried,
     CancelTask,
@@ -396,6 +397,10 @@ class Worker:
         if count != len(sys.modules) or mark() != seen:
             release_settings()  # otherwise the settings of a map could count as those of an import
             task_settings.restore()  # only now, because loading the function may have imported a module
+        if call.method == WARM_UP:
+            from rustray._worker.loaded_values import warm_up
+
+            return warm_up
         return function
 
     def _run_task(self, channel: ResultSender, call: Call, task: Running) -> None:

@@ -1,4 +1,4 @@
-"""The curves of cells and iterations in a real kernel: on their cards, in the dashboard's data, and in their saved runs."""
+"""Curves in a real kernel: on their cards, in the dashboard's data, and in their saved runs."""
 
 from __future__ import annotations
 

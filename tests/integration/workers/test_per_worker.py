@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import pickle
@@ -16,8 +17,8 @@ import pytest
 
 import rustray
 from rustray._cluster.node import worker_pool
-from rustray.errors import OptionError, TaskTimeoutError
-from tests.support import is_running, models, run_program
+from rustray.errors import OptionError, TaskTimeoutError, WorkerCrashedError
+from tests.support import WAIT_S, Gate, is_running, models, run_program
 from tests.support.fixtures import cluster_fixture
 from tests.support.models import Model, download, follow, slow_pid
 from tests.support.notebook import Notebook
@@ -230,3 +231,64 @@ def test_cells(notebook: Notebook) -> None:
         "could not be set up"
         in notebook.run("%%remote --map --keep-errors\nfor n in range(99):\n    model()").error
     )
+
+
+@pytest.mark.usefixtures("cluster")
+class TestBursts:
+    """The first worker loads quickly. Each other one waits at a gate, and then does `then`."""
+
+    @staticmethod
+    def warm_function(folder: Path, gate: Gate, then: Any = int, **options: Any) -> tuple[Any, int]:
+        def load() -> int:
+            with contextlib.suppress(FileExistsError):
+                os.symlink(str(os.getpid()), folder / "first")
+            if os.readlink(folder / "first") != str(os.getpid()):
+                gate.wait()
+                then()
+            return os.getpid()
+
+        model = rustray.per_worker(load)
+        unused = rustray.per_worker(os.mkdir, folder / "unused")
+
+        @rustray.remote(num_cpus=1, **options)
+        def answer(hold: Gate | None = None, *, needs_other: bool = False) -> int:
+            if needs_other:
+                unused()
+            pid = model()
+            if hold is not None:
+                hold.wait()
+            return pid
+
+        return answer, rustray.get(answer.remote())
+
+    @pytest.mark.parametrize("options", [{}, {"max_concurrency": 2}])
+    def test_no_call_waits_for_a_cold_worker(self, tmp_path: Path, options: dict[str, int]) -> None:
+        loading, hold = Gate(tmp_path / "loading"), Gate(tmp_path / "hold")
+        answer, warm = self.warm_function(tmp_path, loading, **options)
+        try:
+            first = answer.remote(hold)
+            hold.wait_for_waiters()
+            burst = [answer.remote() for _ in range(11)]
+            loading.wait_for_waiters()
+            hold.open()
+            assert rustray.get([first, *burst], timeout=WAIT_S) == [warm] * 12
+        finally:
+            loading.open()
+        assert not (tmp_path / "unused").exists()
+
+    @pytest.mark.parametrize(
+        ("then", "error"),
+        [(int, None), (lambda: 1 / 0, ZeroDivisionError), (lambda: os._exit(1), WorkerCrashedError)],
+    )
+    def test_a_worker_takes_calls_after_its_loading(self, tmp_path: Path, then: Any, error: Any) -> None:
+        loading, hold = Gate(tmp_path / "loading"), Gate(tmp_path / "hold")
+        answer, warm = self.warm_function(tmp_path, loading, then, max_retries=0)
+        loading.open()
+        first = answer.remote(hold)
+        hold.wait_for_waiters()
+        try:
+            with pytest.raises(error) if error else contextlib.nullcontext():
+                assert rustray.get(answer.remote(), timeout=WAIT_S) != warm
+        finally:
+            hold.open()
+        assert rustray.get(first) == warm
