@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from rustray._base.metrics.errors import ErrorGroup
-from rustray._base.model.runs import Run, RunState, replaced_ids
+from rustray._base.model.runs import Run, RunState, chains_of, replaced_ids
 from rustray._base.text import short_duration, time_left
 from rustray._base.text.colours import DONE, FAILED, OF_RUNS, RUNNING
 from rustray._console.bars import task_counts
@@ -38,14 +38,22 @@ def runs_table(answers: Answers, now: float) -> PanelTable:
     functions = [row for row in answers["function_metrics"] if row.total and not row.is_map]
     functions = [row for row in functions if row.name not in names]
     # Work in progress comes first, then ended work with the newest first, then workspaces and actors.
-    active = [_run_row(run, now) for run in runs if run.has_elements and run.is_active]
+    active: list[ListRow] = []
+    ended: list[tuple[float, list[ListRow]]] = []
+    for chain in chains_of([run for run in runs if run.has_elements]):
+        if any(run.is_active for run in chain):
+            active += _chain_rows(chain, now)
+        else:
+            ended.append((max(map(end_of, chain)), _chain_rows(chain, now)))
     active += [
         _function_row(row, errors, now) for row in sorted(functions, key=lambda row: row.name) if row.active
     ]
-    ended = [(end_of(run), _run_row(run, now)) for run in runs if run.has_elements and not run.is_active]
-    ended += [(row.last_active, _function_row(row, errors, now)) for row in functions if not row.active]
+    ended += [(row.last_active, [_function_row(row, errors, now)]) for row in functions if not row.active]
     ended.sort(key=lambda pair: -pair[0])
-    rows = active + [row for _end, row in ended]
+    rows = active + [row for _end, group in ended for row in group]
+    active_count = sum(run.has_elements and run.is_active for run in runs) + sum(
+        bool(row.active) for row in functions
+    )
     processes = [_run_row(run, now) for run in runs if not run.has_elements]
     # A run that continues after a failed element counts too.
     with_failures = sum(
@@ -55,7 +63,7 @@ def runs_table(answers: Answers, now: float) -> PanelTable:
     return {
         **list_sources(_first(rows, "runs") + _first(processes, "actors")),
         "values": values(
-            count_value("active", "Active", len(active)),
+            count_value("active", "Active", active_count),
             count_value("failed", "With failures", with_failures),
         ),
         "note": note("" if rows or processes else "No runs yet. Cells, maps, tasks and actors appear here."),
@@ -74,7 +82,16 @@ def end_of(run: Run) -> float:
     return run.started + (run.seconds or 0.0)
 
 
-def _run_row(run: Run, now: float) -> ListRow:
+def _chain_rows(chain: Sequence[Run], now: float) -> list[ListRow]:
+    if len(chain) == 1:
+        return [_run_row(chain[0], now)]
+    numbers: dict[str, int] = {}
+    for run in chain:
+        numbers[run.id] = numbers.get(run.follows, 0) + 1
+    return [_run_row(run, now, kind=f"stage {numbers[run.id]}") for run in chain]
+
+
+def _run_row(run: Run, now: float, kind: str = "") -> ListRow:
     times = []
     if run.seconds is not None:
         times.append(short_duration(run.seconds))
@@ -85,7 +102,7 @@ def _run_row(run: Run, now: float) -> ListRow:
         state=run.state,
         color=OF_RUNS[run.state],
         name=run.name,
-        origin=" · ".join(filter(None, (run.words.run, run.notebook))),
+        origin=" · ".join(filter(None, (kind or run.words.run, run.notebook))),
         code=run.first_line,
         bar=stacked_bar(run.total, parts) if run.total else [],
         details=summary(run),

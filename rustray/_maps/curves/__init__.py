@@ -1,9 +1,9 @@
 """Finds the lists that grow in a running cell or element, for its card, its page and the dashboard.
 
-`watch` runs in the worker of the cell. It gets the lists from `search` and `endings`, and `growth` decides which of
-them grow. A `growing_list` gets its numbers from `readings` and `points`.
+`sender` runs in the worker, and asks `watch`. That gets the lists from `search` and `endings`, and `growth` decides
+which of them grow. A `growing_list` gets its numbers from `readings` and `points`.
 
 Nothing here runs code of the user, changes the cell, or waits for a GPU while the cell runs.
 
-Start with `sender.py`, and then read `watch.py`.
+Start with `sender.py`.
 """

@@ -110,7 +110,7 @@ class Source:
         return self.is_live and self.state.has_ended and self.state.report.status is not Status.DONE
 
     def has_ended(self, index: int) -> bool:
-        return not self.is_live or self.state.values[index] is not MISSING or index in self.state.errors
+        return not self.is_live or self.state.has_finished(index)
 
     def errors(self, indices: range) -> dict[int, bytes]:
         """Return the packed errors of those among these ended elements that have no value."""

@@ -128,6 +128,12 @@ class StageInputs(Inputs):
             self._add_ready(0, self.total or 0)
         self._length: int | None = self.total
 
+    @property
+    def newest_source(self) -> str:
+        """The id under which the list of runs has the stage before this one."""
+        state = max((source.state for source in self.sources), key=lambda state: state.started)
+        return state.layout.kind.shared_id() or state.run_id
+
     # -- which inputs are ready ------------------------------------------------------------------------
 
     def poll(self) -> None:
@@ -169,7 +175,10 @@ class StageInputs(Inputs):
         return self.count if self.count == self._length else None  # an empty chunk ends the inputs
 
     def waiting(self, most: int) -> list[str]:
-        """Describe the first elements whose arguments are not ready, as in "load for a.csv"."""
+        """Describe the first elements whose arguments are not ready, as in "load for a.csv".
+
+        Each has the stage that has its input, and not a stage between that only waits too.
+        """
         pairs = (
             (source, index)
             for index in range(min(source.count for source in self.sources))
@@ -177,7 +186,7 @@ class StageInputs(Inputs):
             if not source.has_ended(index)
         )
         return [
-            f"{source.state.layout.name} for {source.name_of(index)}"
+            f"{source.state.stage_with(index).layout.name} for {source.name_of(index)}"
             for source, index in itertools.islice(pairs, most)
         ]
 

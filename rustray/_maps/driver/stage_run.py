@@ -57,7 +57,8 @@ class StageRun(MapRun):
         assert isinstance(inputs, StageInputs)
         self._inputs: StageInputs | None = inputs
         self._has_started = False
-        self.state.set_waits(lambda: inputs.waiting(MAX_NAMED))
+        live = [source.state for source in inputs.sources if source.is_live]
+        self.state.set_waits(lambda: inputs.waiting(MAX_NAMED), earlier=live)
         if repeat := self.state.repeat:
             self.state.set_repeat(lambda _label, index: _repeat(inputs, repeat, index))
 

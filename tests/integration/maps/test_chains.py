@@ -15,6 +15,9 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray._base.model.runs import chains_of
+from rustray._base.wire.messages.queries import ListRuns
+from rustray._client.session import current
 from rustray._maps import progress
 from rustray._maps.records import Origin
 from rustray._values.encoding import StoredValue
@@ -80,8 +83,14 @@ def test_one_slow_input_holds_back_no_other(gate: Gate, inputs: Any) -> None:
     second = rustray.map(double, first, block=False)
     third = rustray.map(double, second, block=False)
     assert sorted(itertools.islice(third.as_completed(), 5)) == [(n, 4 * n) for n in range(1, 6)]
-    assert "It waits for double for number=0." in str(rustray.explain(third))
-    assert "It waits for slow_first for number=0." in str(rustray.explain(second))
+    for stage in second, third:
+        assert "It waits for slow_first for number=0." in str(rustray.explain(stage))
+    ids = [stage._state.run_id for stage in (first, second, third)]
+    eventually(
+        lambda: (
+            ids in ([run.id for run in chain] for chain in chains_of(current().requests.query(ListRuns())))
+        )
+    )
     gate.open()
     assert third.wait().items() == [(n, 4 * n) for n in range(6)]
 
