@@ -22,6 +22,7 @@ from rustray._client.records import INLINE_LIMIT
 from rustray._fingerprints import LIVE_VALUES
 from rustray._integrations import class_name
 from rustray._pickling import nans
+from rustray._pickling.hashing import fast_digest
 from rustray._pickling.hooks import NUMPY_NUMBERS, reducers
 from rustray.stable import stable_name
 
@@ -88,12 +89,24 @@ class Item:
         return Item, (data, buffers, self.refs)
 
 
+class ValueFacts(NamedTuple):
+    """What a later stage must know about a large value: its `pickle` without the buffers, and the hash of both."""
+
+    pickle: bytes
+    digest: bytes
+
+    @classmethod
+    def of(cls, item: Item) -> ValueFacts:
+        return cls(bytes(item.pickle), fast_digest(item.pickle, *item.buffers))
+
+
 @dataclass(frozen=True, slots=True)
 class StoredValue:
     """Stands for a value that stays in the object store until it is used. It is at `position` in an `Outcome`."""
 
     outcome: ObjectRef[Any]
     position: int
+    facts: ValueFacts | None = None  # from a server, so that a later stage need not download the value
 
 
 def stays_stored(item: object, result_bytes: int) -> bool:

@@ -19,8 +19,7 @@ from rustray._maps.records import Status
 from rustray._maps.results import MapResults
 from rustray._maps.state import MISSING, Follower
 from rustray._pickling import classes, modules
-from rustray._pickling.hashing import fast_digest
-from rustray._values.encoding import Item, StoredValue, decode
+from rustray._values.encoding import StoredValue, ValueFacts, decode
 
 
 class PassedValue:
@@ -30,10 +29,10 @@ class PassedValue:
     `digest` is the hash of its bytes.
     """
 
-    def __init__(self, stored: StoredValue, item: Item) -> None:
+    def __init__(self, stored: StoredValue, facts: ValueFacts) -> None:
         self._stored = stored
-        self._classes = classes.sent_classes_in(bytes(item.pickle))
-        self.digest = fast_digest(item.pickle, *item.buffers)
+        self._classes = classes.sent_classes_in(facts.pickle)
+        self.digest = facts.digest
 
     def load(self) -> Any:
         return _load(self._stored.outcome, self._stored.position)
@@ -46,9 +45,16 @@ def _load(outcome: ObjectRef[Any], position: int, *_classes: type) -> Any:
     return decode(decode(outcome).values[position])
 
 
-def _names_local_module(item: Item) -> bool:
+def _facts_of(stored: StoredValue) -> ValueFacts | None:
+    """Return None for a small value, which is quicker to send than to fetch."""
+    if stored.facts is not None:
+        return stored.facts
+    item = decode(stored.outcome).values[stored.position]
+    return ValueFacts.of(item) if item.size >= INLINE_LIMIT else None
+
+
+def _names_local_module(pickle: bytes) -> bool:
     """Only the pickling of such a value shows which state of the user's modules its worker needs."""
-    pickle = bytes(item.pickle)
     return any(bytes([len(name) % 256]) + name in pickle for name in map(str.encode, modules.recorded.copy()))
 
 
@@ -140,9 +146,9 @@ class Source:
         """Return a value, or a `PassedValue` for it."""
         stored = self.state.values[self._own(index)]
         if self._passes_refs and type(stored) is StoredValue:
-            item = decode(stored.outcome).values[stored.position]
-            if item.size >= INLINE_LIMIT and not _names_local_module(item):
-                return PassedValue(stored, item)
+            facts = _facts_of(stored)
+            if facts is not None and not _names_local_module(facts.pickle):
+                return PassedValue(stored, facts)
         return self.loaded_value(index)
 
     # -- the pace and the memory of the earlier stage --------------------------------------------------

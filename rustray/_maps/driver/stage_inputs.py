@@ -43,8 +43,8 @@ def is_source(iterable: object) -> bool:
 def stage_arguments(session: Session, iterables: Sequence[Any], *, needs_values: bool) -> Arguments:
     """Combine the iterables of `rustray.map`, of which at least one `is_source`."""
     check_iterables(iterables)
-    # The objects of an engine or behind a gateway are too far away for the hash that resume needs.
-    passes_refs = session.backend.has_store and not session.info.get("on_gateway")
+    # The objects of an engine are too far away for the hash that resume needs.
+    passes_refs = session.backend.has_store
     sources = {
         at: Source(given, passes_refs=passes_refs) for at, given in enumerate(iterables) if is_source(given)
     }
