@@ -148,6 +148,23 @@ def test_a_cached_table_stays_on_the_server(hosts: Hosts, notebook: LaptopNotebo
     notebook.ok("wide = None")
 
 
+CHAIN = """
+import numpy as np
+tables = rustray.map(lambda n: np.random.default_rng(n).random(500_000), range(8), block=False)
+tidy = rustray.map(np.sort, tables, block=False)
+tops = rustray.map(lambda table: float(table[-1]), tidy)
+"""
+
+
+@pytest.mark.usefixtures("with_numpy")
+def test_the_values_of_a_chain_never_cross_the_link(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    before = sum(hosts.laptop_bytes())
+    notebook.ok(f"import rustray{CHAIN}")
+    assert sum(hosts.laptop_bytes()) - before < 2_000_000  # of 64 MB
+    assert notebook.ok("tops == [np.random.default_rng(n).random(500_000).max() for n in range(8)]") == "True"
+    assert notebook.ok("float(tidy[3][-1]) == tops[3]") == "True"
+
+
 @pytest.mark.usefixtures("with_numpy")
 def test_loops_use_the_notebooks_objects(notebook: LaptopNotebook) -> None:
     assert_loops_use_own_objects(notebook)

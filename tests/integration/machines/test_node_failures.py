@@ -50,6 +50,24 @@ def test_tasks_of_a_dead_node_run_again_on_another_node(cluster, tmp_path):
     eventually(lambda: killed.name not in alive())
 
 
+def test_a_chain_of_maps_has_the_right_values_after_the_loss(cluster, tmp_path):
+    gate = Gate(tmp_path / "gate")
+
+    def clean(array):
+        if array[0] == 5:
+            gate.wait()
+        return -array
+
+    arrays = rustray.map(lambda number: np.full(100_000, number), range(12), block=False)
+    sums = rustray.map(lambda array: int(array.sum()), rustray.map(clean, arrays, block=False), block=False)
+    gate.wait_for_waiters()
+    next(sums.as_completed())
+    cluster.kill_node(cluster.nodes[1])
+    cluster.add_node(num_cpus=2)
+    gate.open()
+    assert sums.wait(WAIT_S).items() == [(number, -100_000 * number) for number in range(12)]
+
+
 @pytest.mark.slow
 def test_a_task_without_retries_fails_when_its_node_dies(cluster, tmp_path):
     never = Gate(tmp_path / "never")
