@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -16,9 +16,10 @@ from rustray._dashboard.readers import AnswerReader
 from rustray._maps.preview.axes import LOG_RATIO
 from rustray._maps.preview.cells import input_name
 from rustray._maps.preview.curves import undrawn_note
-from rustray._maps.preview.drawn import colour_of
 
 EMPTY = "No curves yet. Each list of numbers that grows in a %%remote cell or a long iteration appears here."
+ENDED = "ended"
+"""The state of an element that no longer runs. Its curves are pale."""
 Cells = Sequence[tuple[Run, bytes]]
 
 
@@ -28,63 +29,69 @@ def _scale(numbers: Sequence[float]) -> str:
 
 
 class _Owner(NamedTuple):
-    """A cell or an element, with its entry in the legend."""
+    """A cell or an element, with its entry in the legend. Only an element has a `colour` on its card."""
 
+    key: tuple[str, int | None]
     label: str
-    colour: str
     run: Run
     state: str
     curves: Mapping[str, Curve]
+    colour: str = ""
+
+
+def _owners(previews: Sequence[tuple[Run, Preview]]) -> list[_Owner]:
+    """Return them in the order of drawing. If the elements are too many, the running and the newest ones stay."""
+    names = [run.name for run, _preview in previews]
+    cells = []
+    elements = []
+    for run, preview in previews:
+        label = run.name if names.count(run.name) == 1 else f"{run.name}, {clock(run.started)}"
+        if run.kind == "cell":
+            cells.append(_Owner((run.id, None), label, run, run.state, preview.curves))
+        for drawn in preview.drawn:
+            name = f"{label} {input_name(drawn.inputs, drawn.element)}"
+            state = "running" if drawn.is_running and run.is_active else ENDED  # its owner may be lost
+            elements.append(_Owner((run.id, drawn.element), name, run, state, drawn.curves, drawn.colour))
+    elements.sort(key=lambda owner: owner.state != ENDED)
+    return cells + elements[-MAX_DRAWN:]
 
 
 class CellCurves(AnswerReader[Cells]):
-    """A cell keeps its colour while it is shown. A new cell gets the colour that is used least.
+    """A cell or an element keeps its colour while it is shown.
 
-    An element of a map has the same colour as on its card.
+    A new one gets the colour that is used least. Among equals, an element prefers the colour on its card.
     """
 
     def __init__(self) -> None:
-        self._colours: dict[str, str] = {}
+        self._colours: dict[tuple[str, int | None], str] = {}
         self.add([], 0.0)
 
-    def _owners(self, previews: Sequence[tuple[Run, Preview]]) -> list[_Owner]:
-        """Of several maps, the running elements are drawn first, and then those of the newest map."""
-        self._colours = {
-            run.id: self._colours[run.id] for run, _preview in previews if run.id in self._colours
-        }
-        names = [run.name for run, _preview in previews]
-        labels = {
-            run.id: run.name if names.count(run.name) == 1 else f"{run.name}, {clock(run.started)}"
-            for run, _preview in previews
-        }
-        elements = []
-        for run, preview in previews:
-            for drawn in preview.drawn:
-                shown = drawn._replace(is_running=drawn.is_running and run.is_active)  # its owner may be lost
-                label = f"{labels[run.id]} {input_name(drawn.inputs, drawn.element)}"
-                state = "running" if shown.is_running else "ended"
-                elements.append(_Owner(label, colour_of(shown), run, state, drawn.curves))
-        owners = sorted(elements, key=lambda owner: owner.state == "running")[-MAX_DRAWN:]
-        for run, preview in previews:
-            if run.kind == "cell":
-                used = [
-                    *self._colours.values(),
-                    *(owner.colour for owner in owners if owner.run.kind == "map"),
-                ]
-                colour = self._colours.setdefault(run.id, min(colours.FUNCTIONS, key=used.count))
-                owners.append(_Owner(labels[run.id], colour, run, run.state, preview.curves))
-        return owners
+    def _choose_colours(self, owners: Sequence[_Owner]) -> None:
+        kept = [owner for owner in owners if owner.key in self._colours]
+        self._colours = {owner.key: self._colours[owner.key] for owner in kept}
+        used = Counter(self._colours[owner.key] for owner in kept if owner.state != ENDED)
+        for owner in owners:
+            if owner.key not in self._colours:
+                candidates = filter(None, [owner.colour, *colours.FUNCTIONS])
+                colour = self._colours[owner.key] = min(candidates, key=used.__getitem__)
+                used[colour] += owner.state != ENDED
 
     def add(self, answer: Cells, now: float) -> None:
         runs = sorted(answer, key=lambda cell: cell[0].started)
         previews = [(run, Preview.unpack(packed)) for run, packed in runs]
-        owners = self._owners(previews)
+        owners = _owners(previews)
+        self._choose_colours(owners)
         legend = []
         lines = []
         gaps = []
         numbers = defaultdict[str, list[float]](list)
         for owner in owners:
-            look = owner.label, owner.colour, RUN_TARGET + owner.run.id
+            colour = self._colours[owner.key]
+            look = (
+                owner.label,
+                colours.pale(colour) if owner.state == ENDED else colour,
+                RUN_TARGET + owner.run.id,
+            )
             legend.append((*look, owner.state))
             for name, curve in owner.curves.items():
                 xs = [at for at, _number in curve]

@@ -18,7 +18,7 @@ from rustray._dashboard.panel_tables import columns
 from rustray._dashboard.run_views import RunView
 from rustray._maps.preview.axes import Bin, is_logarithmic
 from rustray._maps.preview.cells import cell_text, input_name
-from rustray._maps.preview.charts import Chart, Glyph, chart_of, heat_map, notes_of
+from rustray._maps.preview.charts import Chart, Glyph, chart_of, colour_of_end, heat_map, notes_of
 from rustray._maps.preview.collector import MAX_RUNNING
 from rustray._maps.preview.columns import Column, Kind
 from rustray._maps.preview.curves import curve_charts, curve_notes, element_charts, element_notes
@@ -139,10 +139,10 @@ def _drawn(charts: Sequence[Chart]) -> tuple[list[Frame], dict[str, Source]]:
 
 
 def _points(chart: Chart) -> Source:
-    """`mark` is the x of a failure or a NaN. A line consists of the segments to the next points."""
+    """`mark` is the x of a failure or a NaN."""
     xs = _places(chart.x)
     ys = _places(chart.y)
-    segments = {"next_x": [*xs[1:], None], "next_y": [*ys[1:], None]} if chart.glyph == "lines" else {}
+    segments = _segments(xs, ys) if chart.glyph == "lines" else {}
     rows = zip(xs, chart.samples, chart.y.cells, strict=True)
     return {
         "x": xs,
@@ -156,6 +156,17 @@ def _points(chart: Chart) -> Source:
     }
 
 
+def _segments(xs: list[float | None], ys: list[float | None]) -> Source:
+    """Join each point to the next. Only a lone point shows its dot, because pale dots would add up to a dark line."""
+    next_ys = [*ys[1:], None]
+    neighbours = zip([None, *ys[:-1]], next_ys, strict=True)
+    return {
+        "next_x": [*xs[1:], None],
+        "next_y": next_ys,
+        "alpha": [int(before is None and after is None) for before, after in neighbours],
+    }
+
+
 def _places(column: Column) -> list[float | None]:
     factor = 1000 if column.kind is Kind.DATE else 1  # Bokeh counts milliseconds
     return [None if number is None else factor * number for number in column.numbers]
@@ -165,9 +176,15 @@ def _name(sample: Sample) -> str:
     return input_name(sample.inputs, sample.element)
 
 
-def _row_text(sample: Sample) -> str:
+def _ending(sample: Sample) -> str:
     if sample.has_failed:
         return "failed"
+    return "stopped" if sample.is_stopped else ""
+
+
+def _row_text(sample: Sample) -> str:
+    if ending := _ending(sample):
+        return ending
     return ", ".join(f"{name}={cell_text(cell)}" for name, cell in sample.values.items())
 
 
@@ -208,7 +225,7 @@ def _lanes(samples: Sequence[Sample], running: Sequence[RunningInput], now: floa
             end=sample.ended,
             lane=sample.worker,
             input=_name(sample),
-            colour=colours.FAILED if sample.has_failed else colours.DONE,
+            colour=colour_of_end(sample) or colours.DONE,
         )
         for sample in _by_element(samples)
         if sample.ended
@@ -230,7 +247,7 @@ def _slowest_html(samples: Sequence[Sample]) -> str:
             _name(sample),
             "" if sample.seconds is None else duration(sample.seconds),
             byte_size(sample.memory) if sample.memory else "",
-            "failed" if sample.has_failed else "",
+            _ending(sample),
         ]
         for sample in slowest[:MAX_LISTED]
     ]

@@ -90,7 +90,9 @@ def _chart(frame: Frame, x_range: DataRange1d) -> figure:
     plot.extra_x_scales = {"bins": LinearScale()}
     bins = _source(f"{frame.name} bins", "low", "high", "length")
     plot.quad(0, "length", "high", "low", source=bins, color=GREY, alpha=0.4, x_range_name="bins")
-    points = _source(frame.name, "x", "y", "next_x", "next_y", "input", "row", "colour", "mark", "marker")
+    points = _source(
+        frame.name, "x", "y", "next_x", "next_y", "alpha", "input", "row", "colour", "mark", "marker"
+    )
     if frame.glyph == "lines":
         plot.segment("x", "y", "next_x", "next_y", source=points, color="colour", line_width=1.5)
     dots: Any
@@ -99,8 +101,10 @@ def _chart(frame: Frame, x_range: DataRange1d) -> figure:
     if frame.glyph == "cells":
         dots = plot.rect("x", "y", 1, 1, source=points, color="colour")
         plot.yaxis.axis_label = frame.y.name
+    elif frame.glyph == "lines":
+        dots = plot.scatter("x", "y", source=points, color="colour", size=4, alpha="alpha")
     else:
-        dots = plot.scatter("x", "y", source=points, color="colour", size=6 if frame.glyph == "dots" else 3)
+        dots = plot.scatter("x", "y", source=points, color="colour", size=6)
     plot.y_range.update(renderers=[dots])
     if frame.starts_at_zero and frame.y.kind == "linear":
         plot.y_range.update(start=0)

@@ -32,6 +32,13 @@ class Chart(NamedTuple):
     starts_at_zero: bool = False
 
 
+def colour_of_end(sample: Sample) -> str:
+    """Return the colour of an element without a result, or ""."""
+    if sample.has_failed:
+        return colours.FAILED
+    return colours.CANCELLED if sample.is_stopped else ""
+
+
 def chart_of(table: Table, y: Column) -> Chart:
     if y.name in table.curves:
         return _curves(y.name, table.curves[y.name])
@@ -42,7 +49,7 @@ def chart_of(table: Table, y: Column) -> Chart:
         colour_of = table.colour.colours
         looks = [colour_of.get(cell, colours.GREY) for cell in table.colour.cells]
         legend = _legend(table.colour, list(dict.fromkeys(colour_of.values())))
-    looks = [colours.FAILED if sample.has_failed else looks[at] for at, sample in enumerate(table.samples)]
+    looks = [colour_of_end(sample) or looks[at] for at, sample in enumerate(table.samples)]
     bins = histogram(y.finite) if table.needs_histogram(y) else ()
     # Otherwise the axis would enlarge the noise of similar times.
     return Chart(

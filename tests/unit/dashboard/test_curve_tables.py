@@ -45,7 +45,13 @@ def test_runs_with_one_name_differ_in_the_legend() -> None:
 def search(number: int, count: int, *, running: int) -> tuple[Run, bytes]:
     run = cell(number, f"search{number}")[0]._replace(kind="map")
     drawn = [
-        ElementCurves(at, {"rate": at}, {"losses": [(0, 1.0)]}, colours.BLUE, is_running=at < running)
+        ElementCurves(
+            at,
+            {"rate": at},
+            {"losses": [(0, 1.0)]},
+            colours.PURPLE if at else colours.BLUE,
+            is_running=at < running,
+        )
         for at in range(count)
     ]
     return run, Preview(drawn=drawn).pack()
@@ -57,9 +63,9 @@ def test_each_iteration_has_a_line_beside_the_cells() -> None:
     table = reader.current(0.0)
     assert table["plots"]["name"] == ["losses"]
     assert [(row["cell"], row["color"], row["state"]) for row in rows_of(table, "legend")] == [
-        ("search2 rate=1", colours.pale(colours.BLUE), "ended"),
-        ("search2 rate=0", colours.BLUE, "running"),
-        ("cell_1", colours.ORANGE, "running"),
+        ("cell_1", colours.BLUE, "running"),
+        ("search2 rate=1", colours.pale(colours.PURPLE), "ended"),
+        ("search2 rate=0", colours.ORANGE, "running"),
     ]
 
 
