@@ -243,6 +243,8 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
 
     with closing(Notebook(**environment)) as tomorrow:
         listed = succeed(tomorrow, "%load_ext rustray\n%rustray runs").value
+        assert listed.count("fits") == 1 and "1 earlier attempt" in listed
+        listed = succeed(tomorrow, "%rustray runs --all").value
         assert listed.count("fits") == 2 and "AttributeError" in listed
         assert succeed(tomorrow, "rustray.is_initialized()").value == "False"
         (tmp_path / "data/run_3.csv").write_text("y\n3\n")

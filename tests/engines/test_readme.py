@@ -64,7 +64,7 @@ def test_the_sweep(notebook: Notebook, tmp_path: Path) -> None:
     (tmp_path / "run_0.csv").write_text("y\n10\n")
     assert "1 computed" in notebook.run(fixed).card
     assert value_of(notebook, "list(map(float, means))") == "[10.0, 1.0, 2.0]"
-    assert "AttributeError" in value_of(notebook, "%rustray runs")
+    assert "AttributeError" in value_of(notebook, "%rustray runs --all")
 
 
 def test_a_restart_fails_no_element(notebook: Notebook, address: str, tmp_path: Path) -> None:
