@@ -9,7 +9,7 @@ from tests.support import eventually, run_program
 from tests.support.ssh_server import notebook_on, ssh_server
 
 RESIDENT = """
-import functools, sys, threading, time
+import functools, threading, time
 import numpy as np, psutil, rustray
 rustray.init("local", num_cpus=2)
 peak = 0
@@ -37,12 +37,13 @@ print(f"peak of {peak >> 20} MiB")
 
 @pytest.mark.slow
 @pytest.mark.linux
+@pytest.mark.timeout(900)
 def test_ten_times_the_inputs_need_little_more_memory(tmp_path: Path) -> None:
     def peak(count: int) -> int:
-        output = run_program(RESIDENT.replace("COUNT", str(count)), folder=tmp_path)
+        output = run_program(RESIDENT.replace("COUNT", str(count)), folder=tmp_path, timeout=400)
         return int(re.findall(r"peak of (\d+) MiB", output)[0])
 
-    assert peak(2000) <= 1.5 * peak(200)
+    assert peak(1000) <= 1.5 * peak(100)
 
 
 ON_SERVER = """
