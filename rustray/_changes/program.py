@@ -49,7 +49,8 @@ class Usage:
                 self._by_name.setdefault(known, []).append(function)
         self._uses = {function: _uses_of(function, name) for function in self._functions}
         if stand_in:
-            for function in self._given(name) if stand_in == ANY_ARGUMENT else self._functions:
+            with_stand_in = self._given(name) if stand_in == ANY_ARGUMENT else self._functions
+            for function in with_stand_in:
                 self._uses[function] += _uses_of(function, stand_in)
         self.writes = [
             Write(function, use, use.context.guards | self._guards_around(function))

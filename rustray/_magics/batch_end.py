@@ -32,10 +32,8 @@ def wait_after_last_cell(result: ExecutionResult | None) -> None:
     session = current_or_none()
     if result is None or not result.success or session is None or not is_batch_run():
         return
-    if session.backend.outlives_kernel and not has_own_cluster(
-        session
-    ):  # there, the work continues and is saved
-        return
+    if session.backend.outlives_kernel and not has_own_cluster(session):
+        return  # there, the work continues and is saved
     shell = running_shell()
     states = [*(cell.state for cell in waiting_table(shell.user_ns).background()), *background_maps]
     # `%rustray get` would have removed a failed cell. But the program may have handled the errors of `rustray.map`.

@@ -547,9 +547,8 @@ class _EditPickler(_ReferencePickler):
     def digest(self, cleared_at: int) -> bytes:
         """Return `PackedModules.digest`."""
         parts = *self.pieces(), *self.buffers, *pieces_of(self.flat.file)
-        return fast_digest(
-            cleared_at.to_bytes(8), baseline.resets.to_bytes(8), *(part.raw() for part in parts)
-        )
+        counts = cleared_at.to_bytes(8) + baseline.resets.to_bytes(8)
+        return fast_digest(counts, *(part.raw() for part in parts))
 
 
 class _ValuePickler(_ReferencePickler):

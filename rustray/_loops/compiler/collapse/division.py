@@ -267,7 +267,8 @@ class Division:
                 raise refusal(line, f"prepares the inner loop with `{name}`, which later lines change", rule)
         later: set[str] = set()
         for level in reversed(self._levels):
-            for line in reversed(level.above if level is not self._inner else []):
+            outer_lines = [] if level is self._inner else level.above
+            for line in reversed(outer_lines):
                 if line in self._ahead:
                     later |= self._written(line)
                 elif names := later & self._effects.used_by(line):
