@@ -179,7 +179,8 @@ def test_a_run_that_continues_after_a_failure_is_counted() -> None:
 
 def test_a_cell_of_a_workspace_is_listed_once_and_an_unknown_total_has_no_bar() -> None:
     (run,) = ANSWERS["runs"]
-    runs = [run._replace(kind="cell", name="slow", state="running", workspace="ws"), run._replace(total=None)]
+    cell = run._replace(id="c" * 32, kind="cell", name="slow", state="running", workspace="ws")
+    runs = [cell, run._replace(total=None)]
     table = tables("runs", runs=runs)["runs"]
     assert table["rows"]["name"] == ["slow", "quick", "fit"]
     assert set(table["parts"]["y"]) == {0, 1}
