@@ -13,8 +13,8 @@ from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import Any
 
-TOOL = 3
-"""Python suggests no use for this id of `sys.monitoring`."""
+_TOOL_IDS = 3, 4, 5, 2, 1, 0
+"""Python suggests no use for the first two ids of `sys.monitoring`. But other parts of RustRay may have them."""
 MAX_EVENTS = 10_000
 """A place that empties a list more often is in a hot loop, which must not stay slower."""
 _EVENTS = sys.monitoring.events
@@ -55,7 +55,7 @@ class EndingWatch:
         self._on_slice = on_slice
         self._sliced: dict[CodeType, dict[int | None, str]] = {}
         self._counts = Counter[tuple[int, int]]()  # by the id of the code, and the offset or line
-        self._is_active = False
+        self._tool: int | None = None
 
     def watch_return(self, code: CodeType) -> None:
         self._add_events(code, _EVENTS.PY_RETURN)
@@ -69,23 +69,29 @@ class EndingWatch:
             self._add_events(code, _EVENTS.CALL)
 
     def close(self) -> None:
-        if self._is_active:
-            self._is_active = False
+        tool, self._tool = self._tool, None
+        if tool is not None:
             for code in self._sliced:  # a later cell gets the disabled places back only so
-                sys.monitoring.set_local_events(TOOL, code, 0)
-            sys.monitoring.free_tool_id(TOOL)  # this also removes its events
+                sys.monitoring.set_local_events(tool, code, 0)
+            sys.monitoring.free_tool_id(tool)  # this also removes its events
 
     def _add_events(self, code: CodeType, events: int) -> None:
         monitoring = sys.monitoring
-        if not self._is_active:
-            if monitoring.get_tool(TOOL) is not None:
-                return  # the scans still find most items
-            monitoring.use_tool_id(TOOL, "rustray-curves")
-            monitoring.register_callback(TOOL, _EVENTS.PY_RETURN, self._return_event)
-            monitoring.register_callback(TOOL, _EVENTS.CALL, self._call_event)
-            monitoring.register_callback(TOOL, _EVENTS.LINE, self._line_event)
-            self._is_active = True
-        monitoring.set_local_events(TOOL, code, monitoring.get_local_events(TOOL, code) | events)
+        if self._tool is None:
+            self._tool = self._take_tool()
+        if (tool := self._tool) is not None:  # without one, the scans still find most items
+            monitoring.set_local_events(tool, code, monitoring.get_local_events(tool, code) | events)
+
+    def _take_tool(self) -> int | None:
+        monitoring = sys.monitoring
+        for tool in _TOOL_IDS:
+            if monitoring.get_tool(tool) is None:
+                monitoring.use_tool_id(tool, "rustray-curves")
+                monitoring.register_callback(tool, _EVENTS.PY_RETURN, self._return_event)
+                monitoring.register_callback(tool, _EVENTS.CALL, self._call_event)
+                monitoring.register_callback(tool, _EVENTS.LINE, self._line_event)
+                return tool
+        return None
 
     def _return_event(self, _code: CodeType, _offset: int, _value: object) -> None:
         with contextlib.suppress(Exception):  # a plot must not end the cell

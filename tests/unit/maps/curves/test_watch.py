@@ -168,7 +168,7 @@ def test_each_fold_has_a_curve_even_if_no_scan_falls_into_it(result: str) -> Non
     folds = [[(step, fold + step / 8) for step in range(4)] for fold in (2, 1, 0)]
     names = ["losses (newest)", "losses (2nd newest)", "losses (3rd newest)"]
     assert list(watched(source).points.items()) == list(zip(names, folds, strict=True))
-    assert sys.monitoring.get_tool(3) is None
+    assert "rustray-curves" not in map(sys.monitoring.get_tool, range(6))
 
 
 @pytest.mark.parametrize(
