@@ -39,7 +39,7 @@ def imported(code: str) -> set[str]:
 def python_of(notebook: Path) -> str:
     cells = json.loads(notebook.read_text())["cells"]
     code = "\n".join("".join(cell["source"]) + "\n" for cell in cells if cell["cell_type"] == "code")
-    return "\n".join(line for line in code.splitlines() if not line.lstrip().startswith("%"))
+    return re.sub(r"^( *)%.*", r"\1pass", code, flags=re.MULTILINE)
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "notebooks").glob("*.ipynb")), ids=lambda path: path.stem)

@@ -14,7 +14,7 @@ from rustray._client.task_queue import SchedulingClass, bind_to_nodes, bring_for
 
 def task(number: int) -> SimpleNamespace:
     return SimpleNamespace(
-        number=number, deps=(), args=b"", bound=0, cancelled=False, ended=False, sent_to=None
+        number=number, method="", deps=(), args=b"", bound=0, cancelled=False, ended=False, sent_to=None
     )
 
 

@@ -36,6 +36,7 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
         (tmp_path / folder / "out").mkdir(parents=True)
         (tmp_path / folder / "out" / "input.csv").write_text("1")
     monkeypatch.chdir(tmp_path / "loop")
+    patches.undo()  # after an earlier test, `open` could report each stream twice
     events._install()  # it stays, so that only the patch of `open` is undone
     monkeypatch.setattr(patches, "_patches", [])
     monkeypatch.setattr(patches, "_installers", patches._installers.copy())
