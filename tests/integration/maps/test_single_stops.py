@@ -14,6 +14,7 @@ import pytest
 
 import rustray
 from rustray._maps import progress
+from rustray._maps.job.tasks import BatchTasks
 from rustray.errors import OptionError, TaskCancelledError
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.ssh_server import also_over_ssh
@@ -58,6 +59,22 @@ def test_a_running_trial_is_stopped_and_has_not_failed(gate: Gate, function: Any
     assert "rate=2.2   was stopped after" in str(rustray.explain(trials))
     run = rustray.runs(trials._state.run_id)[0]
     assert (run.state, run.failed) == ("stopped", 0)
+
+
+@pytest.mark.parametrize("function", [train, stubborn])
+def test_a_trial_has_run_even_if_the_news_of_its_start_comes_after_the_stop(
+    gate: Gate, function: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    known_run_s = BatchTasks._known_run_s
+
+    def late_run_s(tasks, batch, task):
+        return known_run_s(tasks, batch, task) if tasks._sent[batch].skip else None
+
+    monkeypatch.setattr(BatchTasks, "_known_run_s", late_run_s)
+    trials = rustray.map(partial(function, gate), [2.2], block=False)
+    gate.wait_for_waiters()
+    trials.cancel(2.2)
+    assert "was stopped after" in str(trials.wait(WAIT_S)[0])
 
 
 @pytest.mark.parametrize("options", [{"max_concurrency": 1}, {"max_concurrency": 1, "batch_size": 2}])
