@@ -75,8 +75,6 @@ def measure(bench: Bench, row: Row, factor: int = 1) -> Samples:
         print(
             f"    time: {report.summary(samples.wall)}\n    CPU:  {report.summary(samples.cpu)}", flush=True
         )
-        if samples.memory:
-            print(f"    memory: {report.memory_summary(samples)}", flush=True)
     return samples
 
 

@@ -9,7 +9,6 @@ GROUPS = [
     pipelines.GROUP,
     cells.GROUP,
     loops.GROUP,
-    loops.WIDE_GROUP,
     *clusters.GROUPS,
     examples.GROUP,
 ]

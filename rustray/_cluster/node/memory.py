@@ -22,7 +22,7 @@ from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import ClientNumber, LeaseNumber
 from rustray._base.model.pauses import growing_pause
 from rustray._base.system.limits import memory, oom_kills
-from rustray._base.system.processes import descendants, private_memory, proportional_memory, unshared_memory
+from rustray._base.system.processes import descendants, private_memory, proportional_memory
 from rustray._base.text import byte_size
 from rustray._base.wire.messages.node_head import KilledForMemory, WorkerMemory, WorkerSize
 from rustray._cluster.node.background import BackgroundMeasurement
@@ -208,8 +208,7 @@ class MemoryGuard:
         for worker in self._pool.workers.values():
             if worker.is_sleeping and not is_scarce:
                 continue
-            children = descendants(worker.pid) if worker.pid and worker.used else []
-            if children or (worker.pid and worker.containers):
+            if children := descendants(worker.pid) if worker.pid and worker.used else []:
                 families[worker] = [worker.pid, *children]
             else:
                 worker.family_size = 0
@@ -388,12 +387,6 @@ def _differs(new: WorkerMemory, old: WorkerMemory) -> bool:
 
 
 def _measure_families(families: dict[WorkerProcess, list[int]]) -> None:
-    """Measure workers with their children, or with the pages that they have copied from a data zygote.
-
-    This takes milliseconds for each GiB, so it runs in a thread.
-    """
+    """Measure workers with their children. This takes milliseconds for each GiB, so it runs in a thread."""
     for worker, pids in families.items():
-        has_children = len(pids) > 1
-        worker.family_size = (
-            sum(map(proportional_memory, pids)) if has_children else unshared_memory(worker.pid)
-        )
+        worker.family_size = sum(map(proportional_memory, pids))
