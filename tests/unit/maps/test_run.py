@@ -335,6 +335,22 @@ def test_a_dead_owner_leaves_the_received_values(session: Session) -> None:
     assert "resume" not in raised.value.__notes__[-1]  # nobody has confirmed that the values are saved
 
 
+@pytest.mark.parametrize("call", ["settle", "drop_results", "conclude"])
+def test_a_stop_during_the_last_calls_to_the_owner_still_ends_the_state(
+    session: Session, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    def press(*_arguments: object) -> None:
+        raise KeyboardInterrupt
+
+    owner = ScriptedOwner(finished(range(4), Status.DONE))
+    monkeypatch.setattr(owner, call, press)
+    run = new_run(session, owner)
+    run.state.note("Only a map with a note or an error has a conclusion.")
+    with pytest.raises(KeyboardInterrupt):
+        run.run()
+    assert run.state.has_ended
+
+
 def test_a_lost_node_is_not_asked_to_stop(session: Session) -> None:
     owner = ScriptedOwner(finished(range(2)), SessionError("The node has ended."))
     run = new_run(session, owner)
