@@ -50,7 +50,7 @@ from rustray._integrations import class_name
 from rustray._integrations.registry import integration
 from rustray._pickling.annotations import random_identity
 from rustray._pickling.hooks import collecting
-from rustray._pickling.layouts import dict_of, layout_of
+from rustray._pickling.layouts import dict_of, layout_of, special_method
 from rustray._pickling.library_objects import own_reduction, reduce_callable
 from rustray._pickling.local_modules import memory_maps
 from rustray._pickling.markers import reduce_marker
@@ -383,7 +383,7 @@ class ValueHasher(ABC):
             self._add_reduced(value, kind)
             if self._inside is not None and _is_marker(value):
                 self._write(self._places[id(value)][1])
-            if issubclass(kind, os.PathLike):
+            if issubclass(kind, os.PathLike) and callable(special_method(kind, "__fspath__")):
                 self._note_string(os.fsdecode(value))
             for column in texts.hidden_columns(value, name):
                 self._add_column("strings", column)
@@ -495,7 +495,7 @@ def _has_names(items: object) -> bool:
 def _is_marker(value: object) -> bool:
     """Return whether an instance of the user's class has no state, so that only its variable tells it from others."""
     kind: Any = type(value)
-    if kind.__eq__ is not object.__eq__ or not _is_own_name(class_name(kind)):
+    if not _is_own_name(class_name(kind)) or layout_of(kind).has_own_equality:
         return False
     return not (dict_of(value) or layout_of(kind).slots)
 
