@@ -235,9 +235,9 @@ def _loop_and_user(caller: FrameType | None) -> tuple[Observation, FrameType] | 
 def _record_branch(path: str, caller: FrameType | None) -> None:
     if caller is not None and caller.f_code.co_name in _TESTS and (running := _loop_and_user(caller)):
         observation, frame = running
-        if call_sites.repeats_while_true(frame):  # it looks for a free name, as a listing would
-            folder, name = os.path.split(os.path.normpath(path))
-            _record_listing(f"{folder}{MATCHING}{re.escape(name)}$", caller)
+        if (listings := observation.files().listings) and call_sites.repeats_while_true(frame):
+            name = observation.observer.paths.short(os.path.normpath(path))
+            listings.add_tested_name(call_sites.site_of(frame), name)
         elif branch := call_sites.branch_if_missing(frame):
             observation.files().add_branch(path, branch)
 
@@ -270,7 +270,7 @@ def _record_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -
         elif event == "os.remove":
             observation.files().remove(_absolute(args[0]))
     if event in ("os.system", "subprocess.Popen"):
-        _record_scratch_files(event, args, caller)
+        _watch_scratch_files(event, args)
     for use, path in uses:
         _record(use, path, caller)
         if use in (Use.LISTED, Use.MATCHED):
@@ -281,12 +281,11 @@ def _record_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -
                 _record(Use.STAT, f"{path}/{name}", caller)
 
 
-def _record_scratch_files(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+def _watch_scratch_files(event: str, args: tuple[Any, ...]) -> None:
     arguments, folder = (args, "") if event == "os.system" else args[1:3]
     for path in map(_absolute, scripts.scratch_files(map(_string, arguments), _string(folder or ""))):
-        _record(Use.PASSED, path, caller)
         for observation in observations():
-            observation.files().mark_as_scratch(path)
+            observation.files().watch_scratch(path)
 
 
 def _is_query(event: str, args: tuple[Any, ...]) -> bool:
