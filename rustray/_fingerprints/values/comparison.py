@@ -153,7 +153,8 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
     """
     parts = differing(ignore.applied_to(before), ignore.applied_to(now))
     parts += [part for part in ignore.applied_to(before) if part.endswith(_WAS_IGNORED) and part not in now]
-    parts += sorted(part for part in before.keys() ^ now.keys() if part.endswith(IF_ANY))
+    one_sided = before.keys() ^ now.keys()
+    parts += sorted(part for part in one_sided if part.endswith(IF_ANY) and not ignore.covers(part))
     if not parts:
         return SAME
     changes = []
