@@ -2,7 +2,7 @@
 
 As in Python's garbage collector, an object is *held* if it has more references than the value itself explains. So a
 view holds its array, and a column holds the block of its table. An object that hides its references makes its parts
-look held, which is the safe side.
+look held, which is the safe side. A part that its pickle would damage counts as held too.
 """
 
 import gc
@@ -16,13 +16,16 @@ from typing import Any
 from rustray._base.system.memory import without_garbage_collection
 from rustray._base.system.modules import imported
 from rustray._integrations import class_name
+from rustray._maps.fragile_parts import fragile_among, views_in
+from rustray._maps.value_paths import CONTAINERS, Attribute, Path, is_plain_class, steps_of
+from rustray._pickling.layouts import dict_of
 from rustray._values.encoding import MAX_PARTS
 from rustray._values.entries import of_types
-from rustray._values.inventory import Role, by_class, reference_counts, role_of
+from rustray._values.inventory import Role, by_class, has_identity, reference_counts, role_of
 
-type Path = tuple[Any, ...]
-"""The keys and positions that lead through dicts, lists and tuples to a part. `()` is the whole value."""
 type Objects = Mapping[int, object]
+MAX_DEPTH = 8
+"""The longest path. Each level costs a further search through its parts."""
 
 
 @by_class
@@ -94,22 +97,26 @@ class _Graph:
             self._kinds |= kinds
             level = _referents(list(new.values()), kinds)
 
-    def held(self) -> list[object]:
+    def held(self, values: Iterable[object]) -> list[object]:
+        """`values` are those of the constructor. Keeping them would add references."""
         counts = reference_counts(self.objects)
         objects = list(self.objects.values())
         held = list(compress(objects, map(gt, counts, map(self.references.__getitem__, self.objects))))
         if kinds := {kind for kind in self._kinds if _is_array(kind) or _is_tensor(kind)}:
-            held += filter(_has_unseen_holder, of_types(objects, kinds))
-        return held
+            arrays = of_types(objects, kinds)
+            held += filter(_has_unseen_holder, arrays)
+            if len(arrays) > 1:
+                held += views_in(values)
+        return held + fragile_among(objects, self._kinds)
 
 
 def _mutable_ids(values: Iterable[object], known: Objects) -> set[int]:
     objects = _Graph(values, known).objects
-    return {key for key, value in objects.items() if role_of(type(value)) in (Role.OPEN, Role.CLOSED)}
+    return {key for key, value in objects.items() if has_identity(value)}
 
 
 def _has_held_data(values: Iterable[object]) -> bool:
-    held = _Graph(values, {}).held()
+    held = _Graph(values, {}).held(values)
     return bool(held and _mutable_ids(held, {}))
 
 
@@ -129,11 +136,15 @@ def held_paths(parts: Mapping[Path, object], shared: Callable[[], Objects]) -> l
             return []
         known = shared()
         graph = _Graph(parts.values(), known)
-        held = _mutable_ids(graph.held(), known)
+        held = _mutable_ids(graph.held(parts.values()), known)
+
+        def is_free(part: object) -> bool:
+            return held.isdisjoint(_mutable_ids([part], known))
+
         kept: dict[Path, object] = {}
         rest = []
-        for path, part in _divided(parts.items(), graph, held):
-            if held.isdisjoint(_mutable_ids([part], known)):
+        for path, part in _divided(parts, graph, is_free, held):
+            if is_free(part):
                 rest.append(part)
             else:
                 kept[path] = part
@@ -142,38 +153,26 @@ def held_paths(parts: Mapping[Path, object], shared: Callable[[], Objects]) -> l
 
 
 def _divided(
-    parts: Iterable[tuple[Path, Any]], graph: _Graph, held: set[int]
+    parts: Mapping[Path, object], graph: _Graph, is_free: Callable[[object], bool], held: set[int]
 ) -> Iterator[tuple[Path, object]]:
-    """Replace each short container by its items, unless something could tell it from a new one."""
-    for path, part in parts:
-        is_short = type(part) in (dict, list, tuple) and len(part) < MAX_PARTS
-        items = dict(part if type(part) is dict else enumerate(part)) if is_short else {}
-        has_plain_keys = set(map(type, items)) <= {str, int}
-        if items and has_plain_keys and id(part) not in held and graph.references[id(part)] == 1:
-            yield from _divided([((*path, key), item) for key, item in items.items()], graph, held)
+    """Replace each short container or object that has a held part by its items or attributes."""
+    for path, part in parts.items():
+        steps = _steps_if_replaceable(part, graph, held) if len(path) < MAX_DEPTH else {}
+        if steps and not is_free(part):
+            yield from _divided({(*path, step): item for step, item in steps.items()}, graph, is_free, held)
         else:
             yield path, part
 
 
-def part_at(value: Any, path: Path) -> object:
-    for key in path:
-        value = value[key]
-    return value
-
-
-def with_parts(value: Any, parts: Mapping[Path, object]) -> Any:
-    """Return a value with other parts. The containers on their paths are new. Raises LookupError and TypeError."""
-    for path, part in parts.items():
-        value = _with_part(value, path, part)
-    return value
-
-
-def _with_part(value: Any, path: Path, part: object) -> Any:
-    if not path:
-        return part
-    kind = type(value)
-    if kind not in (dict, list, tuple):
-        raise TypeError(f"a path cannot lead through a {kind.__name__}")
-    items: Any = value.copy() if kind is dict else list(value)
-    items[path[0]] = _with_part(items[path[0]], path[1:], part)
-    return kind(items)
+def _steps_if_replaceable(part: Any, graph: _Graph, held: set[int]) -> dict[Any, object]:
+    """Return the steps into a short container or object, unless something could tell it from a new one."""
+    if type(part) in CONTAINERS:
+        shells, count = [part], len(part)
+    elif is_plain_class(type(part)):
+        shells, count = [part, dict_of(part)], len(dict_of(part))
+    else:
+        return {}
+    if count >= MAX_PARTS or any(id(shell) in held or graph.references[id(shell)] > 1 for shell in shells):
+        return {}
+    steps = steps_of(part)
+    return steps if set(map(type, steps)) <= {str, int, Attribute} else {}

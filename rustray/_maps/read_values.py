@@ -5,7 +5,7 @@
    old one in the object store.
 3. The parts that the program still holds are not released, and the next read puts them back into their value. Such a
    value is tried again after twice as many bytes.
-4. A value that cannot be compared or stored stays in memory.
+4. A value that cannot be compared or stored stays in memory. So does a part that its pickle would damage.
 """
 
 import contextlib
@@ -22,8 +22,9 @@ from weakref import WeakSet
 from rustray._base.errors import RustRayError
 from rustray._client.objects import ObjectRef
 from rustray._client.session import current
-from rustray._maps.held_parts import Objects, Path, held_paths, part_at, shared_objects, with_parts
+from rustray._maps.held_parts import Objects, held_paths, shared_objects
 from rustray._maps.records import Outcome
+from rustray._maps.value_paths import Path, part_at, with_parts
 from rustray._pickling import Packed, serialize
 from rustray._pickling.hashing import fast_digest
 from rustray._storage.store.copy_on_write import show_same_range
@@ -116,9 +117,8 @@ class ReadValues:
             if entry is not None and entry.due == due:
                 self._schedule(index, entry.tries + 1)  # first, because the user may interrupt the pickling
                 if index != except_for:
-                    with contextlib.suppress(
-                        Exception
-                    ):  # the user's classes may raise any error. The value stays
+                    # The user's classes may raise any error. The value then stays.
+                    with contextlib.suppress(Exception):
                         self._release(index)
 
     def _release(self, index: int) -> None:

@@ -133,9 +133,8 @@ class Source:
         return pack_system_error(RustRayError(text))
 
     def _stored(self, index: int) -> object:
-        present = self.state.values[
-            self._own(index)
-        ]  # first, because the snapshot gets it before it is replaced
+        # This comes first, because the snapshot gets a value before it is replaced.
+        present = self.state.values[self._own(index)]
         return self._snapshot.values.get(self._own(index), present)
 
     def loaded_value(self, index: int) -> object:

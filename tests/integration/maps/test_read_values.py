@@ -65,7 +65,25 @@ def object_of(number: int) -> Any:
     return value
 
 
+@dataclass
+class Simulation:
+    data: Any
+    log: list[int]
+
+
+def simulation_of(number: int) -> Simulation:
+    return Simulation(array_of(number), [number])
+
+
+def dataset_of(number: int) -> Any:
+    xarray = pytest.importorskip("xarray")
+    coordinates = {"time": np.arange(100), "x": np.arange(200), "height": ("x", np.arange(200.0))}
+    variables = {"heat": (("time", "x"), array_of(number).reshape(100, 200))}
+    return xarray.Dataset(variables, coordinates, attrs={"history": [number]})
+
+
 def results_of(make: Callable[[int], Any]) -> Any:
+    make(0)  # a missing library must skip the test here, and not in a worker
     return rustray.map(make, range(COUNT), block=False).wait()
 
 
@@ -109,6 +127,11 @@ CHANGES = {
         lambda r: r["first"]["log"],
         list.clear,
         lambda r: (r["second"]["log"], r["first"] is r["second"], r["data"] is r["first"]["data"]),
+    ),
+    "attribute": Change(simulation_of, lambda s: s.log, list.clear, lambda s: (s.log, s.data[0])),
+    "all attributes": Change(simulation_of, vars, lambda names: names.update(log=1), lambda s: s.log),
+    "variable": Change(
+        dataset_of, lambda d: d.heat, lambda h: h.values.fill(-1), lambda d: float(d.heat.sum())
     ),
     "closure": Change(object_of, lambda o: o.add, lambda add: add(1), lambda o: o.add(2)[:2]),
 }
@@ -156,6 +179,8 @@ READS: dict[str, tuple[Callable[[int], Any], Callable[[Any], object]]] = {
     "summary": (table_of, lambda table: (table.describe(), table.name.str.len().sum(), table.loc[5, "x"])),
     "records": (records_of, len),
     "small part": (report_of, lambda report: report["fit"][0]),
+    "small attribute": (simulation_of, lambda simulation: simulation.log),
+    "means with coordinates": (dataset_of, lambda dataset: (dataset.heat.mean("time"), dataset.mean())),
 }
 
 
@@ -181,6 +206,45 @@ def test_a_large_part_leaves_the_memory_when_only_a_small_one_is_held() -> None:
     assert [list(entries[index].parts) for index in range(3)] == [[("fit", 0)]] * 3
     assert all(report["fit"][0] is fit for report, fit in zip(reports, fits, strict=True))
     assert [report["data"][0] for report in reports] == list(range(1, COUNT + 1))
+
+
+def test_the_rest_of_an_object_leaves_the_memory_with_its_changes() -> None:
+    datasets = results_of(dataset_of)
+    means = []
+    for dataset in datasets:
+        dataset["twice"] = 2 * dataset.heat
+        means.append(dataset.twice.mean("time"))
+    assert in_memory(datasets) <= 2
+    means[0].height.values[0] = -1
+    assert [float(dataset.twice.sel(time=3, x=4)) for dataset in datasets] == list(range(0, 2 * COUNT, 2))
+    assert rustray.map(lambda dataset: float(dataset.height[0]), datasets) == [-1] + [0] * (COUNT - 1)
+
+
+def test_an_attribute_that_the_pickle_lacks_is_kept() -> None:
+    tables = results_of(table_of)
+    for number, table in enumerate(tables):
+        table.source = number
+    read_all(tables)
+    assert [table.source for table in tables] == list(range(COUNT))
+
+
+def test_a_view_inside_a_value_stays_a_view() -> None:
+    reports = results_of(report_of)
+    for report in reports:
+        report["head"] = report["data"][:2]
+    for report in reports:
+        report["data"] += 1
+    assert [report["head"][0] for report in reports] == list(range(1, COUNT + 1))
+
+
+def test_a_function_inside_a_value_reads_the_present_globals(monkeypatch: pytest.MonkeyPatch) -> None:
+    reports = results_of(report_of)
+    for report in reports:
+        report["size"] = lambda: LARGE
+    read_all(reports)
+    monkeypatch.setitem(globals(), "LARGE", 1)
+    assert [report["size"]() for report in reports] == [1] * COUNT
+    assert in_memory(reports) <= 2
 
 
 def test_a_value_without_a_pickle_stays_in_memory() -> None:
