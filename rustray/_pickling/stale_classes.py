@@ -36,9 +36,8 @@ def is_stale(cls: type, attributes: Mapping[str, object]) -> bool:
 def add(cls: type) -> None:
     """Take a stored class that has just got its attributes."""
     stale.add(cls)
-    with contextlib.suppress(
-        TypeError, ValueError
-    ):  # this Python refuses such a class, so the methods keep raising
+    # If this Python refuses such a class, the methods keep raising.
+    with contextlib.suppress(TypeError, ValueError):
         if "__dataclass_params__" in vars(cls):
             _take_generated(cls, _dataclass_like(cls))
         elif "_fields" in vars(cls) and issubclass(cls, tuple):

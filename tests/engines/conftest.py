@@ -155,9 +155,8 @@ def ray_node(
 def _set_niceness(leader: subprocess.Popen[bytes], niceness: int) -> None:
     with contextlib.suppress(OSError):  # only root may do this
         os.setpriority(os.PRIO_PGRP, leader.pid, niceness)
-        Path(f"/proc/{leader.pid}/autogroup").write_text(
-            str(niceness)
-        )  # Linux may schedule a session as a whole
+        # Linux may schedule a session as a whole.
+        Path(f"/proc/{leader.pid}/autogroup").write_text(str(niceness))
 
 
 @pytest.fixture(scope="session")

@@ -33,9 +33,8 @@ def names_in(data: bytes) -> set[Name]:
     file = BytesIO(data)
     for start in re.finditer(rb"\x80[\x04\x05]", data):
         file.seek(start.start())
-        with contextlib.suppress(
-            ValueError, MemoryError, OverflowError
-        ):  # these bytes were no start of a pickle
+        # These bytes may be no start of a pickle.
+        with contextlib.suppress(ValueError, MemoryError, OverflowError):
             names.update(list(_globals(file)))
     return names
 

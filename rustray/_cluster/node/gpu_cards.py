@@ -50,9 +50,8 @@ class Cards:
         library = self._library = self._stack.enter_context(nvml())
         handles = {}
         if library is not None:
-            with contextlib.suppress(
-                library.NVMLError
-            ):  # a card has failed, so the later numbers are in doubt
+            # If a card has failed, the later numbers are in doubt.
+            with contextlib.suppress(library.NVMLError):
                 for index in range(library.nvmlDeviceGetCount()):
                     handle = library.nvmlDeviceGetHandleByIndex(index)
                     uuid = os.fsdecode(library.nvmlDeviceGetUUID(handle))

@@ -191,9 +191,8 @@ class ElementFiles:
         self._renamed: set[str] = set()
         self._writes: Counter[str] = Counter()  # how often each path was opened, or written in another way
         self._streams: dict[str, Streams] = {}
-        self._handed_on: set[str] = (
-            set()
-        )  # compiled code has got the path, and Python has not opened it since
+        # Compiled code has got the path, and Python has not opened it since.
+        self._handed_on: set[str] = set()
         self._branches: dict[str, Branch] = {}
         self.listings = Listings() if is_of_loop else None
         self.created: set[str] = set()

@@ -539,7 +539,8 @@ def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
     if name in (
         "scipy.spatial._kdtree.KDTree",
         "scipy.spatial._ckdtree.cKDTree",
-    ):  # its nodes contain addresses
+    ):
+        # The nodes of this tree contain addresses.
         return value.data, value.indices, value.leafsize, value.boxsize, value.size
     # Writes through a memory map need not change the time of the file, so then the content counts.
     if (view := memory_maps.view_of(value)) is not None and not is_open_for_writing(view.path):

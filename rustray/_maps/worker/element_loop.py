@@ -168,9 +168,8 @@ class ElementLoop:
 
         The value that the code has then returned must not be used as a result.
         """
-        if (
-            self._task.is_cancelled and self._files is not None
-        ):  # a cell without `--map` may end early in this way
+        if self._task.is_cancelled and self._files is not None:
+            # A cell without `--map` may end early in this way.
             raise KeyboardInterrupt("the work was cancelled")
         if text := self._file_errors.get(len(self.outcome.values)):
             raise RuntimeEnvSetupError(f"Your code has caught this error, so its result is not used: {text}")

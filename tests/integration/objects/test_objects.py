@@ -176,9 +176,8 @@ class TestReferences:
     def test_an_object_whose_ref_was_pickled_by_the_user_is_kept(self):
         import pickle
 
-        data = pickle.dumps(
-            rustray.put({"kept": "forever"})
-        )  # RustRay cannot know when the pickle is deleted
+        # RustRay cannot know when the pickle is deleted.
+        data = pickle.dumps(rustray.put({"kept": "forever"}))
         gc.collect()
         assert rustray.get(pickle.loads(data)) == {"kept": "forever"}
 

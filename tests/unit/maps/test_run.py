@@ -105,9 +105,8 @@ def session(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Session
     ours, theirs = socket.socketpair()
     made = Session(NodeBackend(ours))
     monkeypatch.setattr(run_module, "current_or_none", lambda: made)
-    monkeypatch.setattr(
-        needless, "ASK_S", math.inf
-    )  # a slow hash would take a report from the owner's script
+    # A slow hash would take a report from the owner's script.
+    monkeypatch.setattr(needless, "ASK_S", math.inf)
     with ours, theirs:
         yield made
 
