@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 from rustray._base import patches
 from rustray._base.system.files import is_virtual
+from rustray._base.system.io_counters import is_thread_uncounted
 from rustray._fingerprints.files import call_sites, scripts
 from rustray._fingerprints.files.appended import is_log_handler
 from rustray._fingerprints.files.names import words
@@ -186,6 +187,7 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
         and type(args[0]) is str
         and args[2] & os.O_ACCMODE == os.O_RDONLY
         and not import_reads.importer.depth
+        and not is_thread_uncounted()
     ):
         for observation in _running.copy():  # the system counts the bytes of the whole process
             observation.opened[args[0]] = observation.opened.get(args[0], 0) + 1

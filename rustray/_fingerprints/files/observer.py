@@ -20,9 +20,9 @@ from itertools import islice
 from types import CodeType, FrameType
 from typing import NamedTuple
 
-from rustray._base.system.files import bytes_read_by, has_open_stream, io_counters, is_virtual
+from rustray._base.system.files import has_open_stream, is_virtual
+from rustray._base.system.io_counters import io_counters
 from rustray._client.clock import SLOW_SHARE
-from rustray._client.reactor import THREAD_NAME
 from rustray._fingerprints.files import events
 from rustray._fingerprints.files.appended import is_log_handler
 from rustray._fingerprints.files.element_files import ElementFiles, FileWrites, is_of_user
@@ -282,8 +282,6 @@ class BatchFiles:
         )
         self._id = os.urandom(8)
         self._refused: dict[int, str] = {}
-        # The background thread is measured first here, and last in `_unseen`, so that none of its reads is missed.
-        self._background_reads = _background_reads()
         self._counters = io_counters()
         self._modules = len(sys.modules)
         self._connections = events.connections
@@ -392,8 +390,6 @@ class BatchFiles:
             slack += _START_SLACK
         texts = {path for files in elements for path in files.inputs()} if self.observer.is_cached else set()
         least = 0 if texts else slack
-        if read > least:
-            read -= _background_reads() - self._background_reads
         for path, count in self.opened.copy().items():
             if read > least and os.path.isfile(path):
                 with contextlib.suppress(OSError):
@@ -409,13 +405,6 @@ class BatchFiles:
         if not (has_bytes or suspects) or events.connections != self._connections or has_open_stream():
             return UnseenReads()
         return UnseenReads(has_bytes=has_bytes, suspects=suspects)
-
-
-def _background_reads() -> int:
-    """Return the bytes that RustRay's background thread has read, for example to measure the free memory."""
-    return sum(
-        bytes_read_by(thread.native_id) for thread in threading.enumerate() if thread.name == THREAD_NAME
-    )
 
 
 def _readable_bytes(path: str) -> int:
