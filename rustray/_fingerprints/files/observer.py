@@ -87,7 +87,8 @@ class UnseenReads(NamedTuple):
     has_program
         Whether this worker has started a program for the map. It may have kept the answer for later elements.
     has_bytes
-        Whether the process has read clearly more bytes than Python's own files explain.
+        Whether the process has read clearly more bytes than Python's own files explain, in this batch or an earlier
+        one. Compiled code may have kept them too.
     suspects
         The files that other inputs name, and that fit the unexplained bytes: see `hidden_reads`.
     """
@@ -158,7 +159,7 @@ class Observer:
         The files from which the worker has loaded variables and `per_worker` values.
     memos
         The memoised functions that the map uses, by their code.
-    has_program
+    has_program, has_bytes
         See `UnseenReads`.
     """
 
@@ -166,6 +167,7 @@ class Observer:
         self.paths = Paths(is_copy=is_copy)
         self.is_cached = waits
         self.has_program = False
+        self.has_bytes = False
         if waits:
             time.sleep(FINE_TICK_S)
         self.since = time.time()
@@ -332,6 +334,7 @@ class BatchFiles:
             self.folders.remove_empty()
         elements = self.elements.copy()
         unseen_reads, has_unseen_writes = self._unseen(set(elements.values()))
+        self.observer.has_bytes |= unseen_reads.has_bytes
         finished = {position: files for position, files in elements.items() if position in positions}
         stamps = {files: files.stamps(has_unseen_writes) for files in set(finished.values())}
         return FileReport(
@@ -341,7 +344,7 @@ class BatchFiles:
             loaded=self.observer.loaded,
             refused=self._refused.copy(),
             kept=self.observer.kept_files(_inputs(stamps.values()), has_changed),
-            unseen_reads=unseen_reads,
+            unseen_reads=unseen_reads._replace(has_bytes=self.observer.has_bytes),
             has_unseen_writes=has_unseen_writes,
             worker=self.observer.worker,
             imported=self.observer.imported(),
