@@ -6,7 +6,7 @@ from typing import Any
 
 from rustray._integrations.registry import find_reducer
 from rustray._pickling.hooks import reducers
-from rustray._pickling.layouts import attributes_of, layout_of, set_attribute
+from rustray._pickling.layouts import attributes_of, layout_of, set_attribute, special_method
 from rustray._values.inventory import Role, role_of
 
 type Path = tuple[Any, ...]
@@ -26,7 +26,8 @@ def is_plain_class(kind: type) -> bool:
         return False
     if any(hasattr(kind, name) for name in ("__del__", "__getnewargs__", "__getnewargs_ex__")):
         return False
-    return kind.__new__ is object.__new__ and kind not in reducers and find_reducer(kind) is None
+    has_own_new = special_method(kind, "__new__") is not object.__new__
+    return not has_own_new and kind not in reducers and find_reducer(kind) is None
 
 
 def steps_of(value: Any) -> dict[Any, object]:
