@@ -25,7 +25,7 @@ from hashlib import sha256
 from io import BytesIO
 from itertools import count, repeat
 from pathlib import PurePath
-from types import FunctionType, ModuleType, SimpleNamespace
+from types import BuiltinFunctionType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -47,6 +47,7 @@ from rustray._fingerprints.values.plain_data import (
 )
 from rustray._fingerprints.values.texts import LONG_COLUMN, MAX_PATH, JoinedStrings
 from rustray._integrations import class_name
+from rustray._integrations.opened_files import without_reports
 from rustray._integrations.registry import integration
 from rustray._pickling.annotations import random_identity
 from rustray._pickling.hooks import collecting
@@ -430,9 +431,9 @@ class ValueHasher(ABC):
     def _add_reduced(self, value: Any, kind: type) -> None:
         reduced = self._reduce(value, kind)
         if isinstance(reduced, str):  # a variable of a module, such as a compiled or decorated function
-            self._write("variable", reduced, kind.__name__)
-            module = sys.modules.get(pickle.whichmodule(value, reduced))  # type: ignore[attr-defined]
-            self._add((module, getattr(value, "__wrapped__", None)))
+            value = without_reports(value)
+            self._write("variable", reduced, type(value).__name__)
+            self._add((_module_of(value, reduced), getattr(value, "__wrapped__", None)))
         else:
             for name in (getattr(reduced[0], "__name__", ""), getattr(reduced[0], "__module__", "")):
                 if name in LIVE_VALUES:
@@ -484,6 +485,13 @@ def _unique(objects: list[object]) -> Sequence[object]:
     if not objects:
         return ()
     return list({id(value): value for value in objects}.values())
+
+
+def _module_of(value: Any, name: str) -> object:
+    """Return the module that has a variable. A patch may have replaced a built-in function there."""
+    if type(value) is BuiltinFunctionType and value.__module__:
+        return sys.modules.get(value.__module__)
+    return sys.modules.get(pickle.whichmodule(value, name))  # type: ignore[attr-defined]
 
 
 def _has_names(items: object) -> bool:
