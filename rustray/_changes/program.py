@@ -2,7 +2,7 @@
 
 import ast
 import functools
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from rustray._changes.guards import Guards
@@ -19,12 +19,6 @@ class Program(NamedTuple):
     def usage(self, name: str, stand_in: str = "") -> Usage:
         """With a `stand_in`, the uses of that name count too: see `ANY_ATTRIBUTE` and `ANY_ARGUMENT`."""
         return _usage(self, name, stand_in)
-
-    def may_call_again(self, name: str, methods: Iterable[str]) -> bool:
-        """Return whether one of these methods of a loaded object may run outside the branch that has loaded it."""
-        has_other_names = self.usage(name).is_handed_on
-        uses = (use for method in methods for use in self.usage(method).uses_outside_load_of(name))
-        return any(has_other_names or name in use.names for use in uses)
 
 
 class Write(NamedTuple):
@@ -121,22 +115,7 @@ class Usage:
         """Whether a function uses the whole object, as `asdict(config)` does. That may read each of its parts."""
         return any(use.place.names[-1] == self._name for use in self._all(Action.READ, Action.SUMMARIZE))
 
-    @property
-    def is_handed_on(self) -> bool:
-        """Whether a function returns the object, passes it to another one, or gives it another name."""
-        reads = self._all(Action.READ)
-        return any(use.place.names[-1] == self._name and not use.context.is_in_test for use in reads)
-
     # -- loads -----------------------------------------------------------------------------------------
-
-    def uses_outside_load_of(self, loaded: str) -> Iterator[Use]:
-        """Yield the uses of this name, under any variable, that follow no test such as `if loaded is None`."""
-        for function in self._functions:
-            for use in function.uses:
-                if self._name in use.names:
-                    guards = use.context.guards | self._guards_around(function)
-                    if loaded not in guards.empty:
-                        yield use
 
     @functools.cached_property
     def _changes(self) -> list[Write]:

@@ -237,8 +237,9 @@ class Function:
                 for argument in *arguments, *named:
                     yield from self._expression(argument, context)
                 yield from self._write(CHANGING_METHODS[method], receiver, context, empties=method == "clear")
-                # The user's own method may have this name.
-                yield Use(Action.READ, Place().attribute(method), context)
+                yield Use(
+                    Action.READ, Place().attribute(method), context
+                )  # the user's own method may have this name
             case ast.Call(ast.Name("setattr"), [_, _, value]):
                 yield from self._write(Action.SET, node, context, value)
             case ast.keyword("out", buffer):
@@ -269,8 +270,9 @@ class Function:
         if place.keys and (isinstance(node, ast.Call) or context.is_in_test or context.catches_key_error):
             yield Use(Action.ASK, place, context)
         yield Use(Action.READ, place, context)
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
-            # `get` may be the user's method.
+        if isinstance(node, ast.Call) and isinstance(
+            node.func, ast.Attribute
+        ):  # `get` may be the user's method
             yield Use(Action.READ, Place().attribute(node.func.attr), context)
 
     def _on_the_way(self, node: ast.AST, context: Context) -> Iterator[Use]:

@@ -23,10 +23,10 @@ from typing import Any, Protocol
 
 from rustray._base.model.pauses import growing_pause
 from rustray._base.system import interrupts, sigint
-from rustray._base.system.io_counters import uncounted_thread
 from rustray._base.wire.frames import Connection, ConnectionClosed
 from rustray._client import clock
 
+THREAD_NAME = "rustray-io"
 _READ = selectors.EVENT_READ
 _WRITE = selectors.EVENT_WRITE
 _CHECK_TURN_S = 0.003
@@ -158,7 +158,7 @@ class Reactor:
         os.set_blocking(self._wake_reader, False)
         os.set_blocking(self._wake_writer, False)
         self._selector.register(self._wake_reader, _READ, self._drain_wake)
-        self.thread = threading.Thread(target=self._run, name="rustray-io", daemon=True)
+        self.thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._begin = threading.Event()
         self._has_thread_turn = False
 
@@ -415,7 +415,6 @@ class Reactor:
             self._visitor = True
             self.wake()
 
-    @uncounted_thread()  # it reads the output and the memory of a worker
     def _run(self) -> None:
         self._begin.wait()
         while not self._closed:

@@ -9,7 +9,7 @@ import threading
 from typing import Any
 
 from rustray._base import patches
-from rustray._base.system.io_counters import bytes_read_by_thread, uncount
+from rustray._base.system.files import bytes_read_by, uncount
 
 
 class _Importer(threading.local):
@@ -30,13 +30,13 @@ def uncount_imports() -> None:
         plain_acquire(lock)
         importer.depth += 1
         if importer.depth == 1:
-            importer.read_before = bytes_read_by_thread()
+            importer.read_before = bytes_read_by(threading.get_native_id())
         return True
 
     def release(lock: Any) -> None:
         plain_release(lock)
         if importer.depth == 1:
-            uncount(bytes_read_by_thread() - importer.read_before)
+            uncount(bytes_read_by(threading.get_native_id()) - importer.read_before)
         importer.depth = max(0, importer.depth - 1)  # this import may have begun before the patch
 
     patches.replace(module_lock, "acquire", acquire)

@@ -3,7 +3,6 @@
 Keras pickles a model as a `.keras` file, which is a ZIP archive. It contains only the names of the user's code,
 so no process can load it unless that code is registered there. It also lacks the attributes that the user has
 assigned, such as a threshold or a date. Layers that another layer builds, and single weights, thaw in it.
-A layer that was assigned to a finished model is missing.
 """
 
 import functools
@@ -17,7 +16,6 @@ from typing import Any
 
 import keras
 
-from rustray._base.errors import SerializationError
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations import NotSendable, Reduced, Reducer, package_of
 from rustray.stable import stable_name
@@ -41,7 +39,7 @@ def _reduce_model(model: Any) -> Reduced:
     members["metadata.json"] = json.dumps(metadata).encode()
     arguments = load, members, _custom_objects(model, members["config.json"].decode())
     attributes = [(type(layer).__name__, _own_attributes(layer)) for layer in _layers(model)]
-    if flags := [part.trainable for part in _freezable(model)]:
+    if not all(flags := [part.trainable for part in _freezable(model)]):
         return _model, arguments, (attributes, flags), None, None, _freeze
     if not any(own for _kind, own in attributes):
         return _model, arguments
@@ -54,22 +52,12 @@ def _freezable(model: Any) -> list[Any]:
 
 
 @stable_name("freeze_keras_parts")
-def _freeze(model: Any, state: tuple[list[tuple[str, dict[str, object]]], list[bool]]) -> None:
+def _freeze(model: object, state: tuple[list[tuple[str, dict[str, object]]], list[bool]]) -> None:
     attributes, flags = state
-    of_layers, of_weights = flags[: len(attributes)], flags[len(attributes) :]
-    layers = _layers(model)
-    # A layer without weights may be created only in the next call. Then no position says which layer is frozen.
-    if len(model.weights) != len(of_weights) or (len(layers) != len(of_layers) and not all(of_layers)):
-        raise SerializationError(
-            f"The Keras model {model.name!r} has {len(of_layers) - 1} layers and {len(of_weights)} weights, but Keras "
-            f"builds it again with {len(layers) - 1} and {len(model.weights)}. Create all its layers in `__init__` "
-            "or `build`, or create the model where you use it."
-        )
     _set_attributes(model, attributes)
-    if len(layers) != len(of_layers):
-        of_layers = [layer.trainable for layer in layers]
-    for part, is_trainable in zip(_freezable(model), of_layers + of_weights, strict=True):
-        if part.trainable != is_trainable:
+    parts = _freezable(model)
+    if len(parts) == len(flags):  # otherwise it creates some layers only in its next call
+        for part, is_trainable in zip(parts, flags, strict=True):
             part.trainable = is_trainable
 
 

@@ -31,11 +31,6 @@ class _ReportedOpen:
         return "open"
 
 
-def without_reports(value: object) -> object:
-    """Return Python's own `open` in place of ours, so that a hash does not depend on whether a loop has run."""
-    return value._open if type(value) is _ReportedOpen else value
-
-
 def report_opened_files(listener: Callable[[Any], None]) -> None:
     """Call `listener` with each new stream that can be written."""
     reported = _ReportedOpen(listener)

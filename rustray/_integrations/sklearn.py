@@ -15,8 +15,6 @@ from rustray._integrations.random_numbers import is_generator
 MAX_FOLDS = 100
 """More folds do not count as fixed. They would wait in memory for their hashes, and each has an index of all rows."""
 FIT_METHODS = "fit", "fit_transform", "fit_predict"
-COMPARED_NUMBERS = 100
-"""So many numbers of each array tell two fits apart."""
 STEP_LISTS = "steps", "transformer_list"
 """The parameters of `Pipeline` and `FeatureUnion` that have their estimators."""
 KEEPS_STATE = "warm_start", "memory"
@@ -49,21 +47,6 @@ def fitted_in_place(model: Any) -> list[Any]:
     """Return an estimator, and those in it that its `fit` changes. Other estimators fit a clone of their parts."""
     steps = [step for name in STEP_LISTS for _name, step in vars(model).get(name) or ()]
     return [model, *(part for step in steps if hasattr(step, "fit") for part in fitted_in_place(step))]
-
-
-def fitted_arrays(value: Any) -> list[object]:
-    """Return the public arrays of numbers that `fit` has given an estimator, such as `mean_`. Other values have none.
-
-    They are rounded, because threads may add in any order.
-    """
-    if package_of(type(value)) != "sklearn" or not hasattr(type(value), "fit"):
-        return []
-    fits = (fit_of(estimator, kept=()) for estimator in fitted_in_place(value))
-    parts: list[Any] = [fit[name] for fit in fits for name in sorted(fit) if not name.startswith("_")]
-    arrays = (
-        part for part in parts if class_name(type(part)) == "numpy.ndarray" and part.dtype.kind in "iuf"
-    )
-    return [list(map("{:.5g}".format, array.flat[:COMPARED_NUMBERS].tolist())) for array in arrays]
 
 
 def begins_anew(value: Any) -> bool:

@@ -6,7 +6,7 @@ The baseline of a local module and the inventory of a variable both use this fil
 import contextlib
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Iterable
-from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, SimpleNamespace
+from types import GetSetDescriptorType, MemberDescriptorType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
@@ -33,10 +33,6 @@ class InstanceLayout(NamedTuple):
         Whether the class defines a method such as `__reduce__` or `__getstate__`.
     is_local
         Whether a local module defines the class.
-    has_own_equality, has_own_hash
-        Whether it overrides these methods of `object`. A class that cannot be hashed has no own hash.
-    names_in_hash
-        The attributes and variables that its `__hash__` uses, if that is a Python function.
     """
 
     container: Any
@@ -45,9 +41,6 @@ class InstanceLayout(NamedTuple):
     is_readable: bool
     has_own_pickle: bool
     is_local: bool
-    has_own_equality: bool
-    has_own_hash: bool
-    names_in_hash: tuple[str, ...]
 
 
 _layouts: dict[int, tuple[type, InstanceLayout]] = {}
@@ -63,7 +56,6 @@ def layout_of(cls: type) -> InstanceLayout:
 def _read_layout(cls: type) -> InstanceLayout:
     bases = [base for base in cls.__mro__ if type(base) is not type or base not in READABLE_BASES]
     descriptors = (vars(base).get("__dict__") for base in cls.__mro__)
-    own_hash = special_method(cls, "__hash__")
     return InstanceLayout(
         container=next((base for base in _CONTAINERS if issubclass(cls, base)), None),
         # A subclass may declare a slot again, as the `Variable` of xarray does. The slot of its base then stays empty.
@@ -75,18 +67,7 @@ def _read_layout(cls: type) -> InstanceLayout:
         is_readable=not any(map(_is_compiled, bases)),
         is_local=modules.is_local(cls.__module__),
         has_own_pickle=any(name in vars(base) for base in bases for name in _PICKLE_METHODS),
-        has_own_equality=special_method(cls, "__eq__") is not object.__eq__,
-        has_own_hash=own_hash is not None and own_hash is not object.__hash__,
-        names_in_hash=own_hash.__code__.co_names if type(own_hash) is FunctionType else (),
     )
-
-
-def special_method(cls: type, name: str) -> object:
-    """Return what a class or its bases have under a name such as `__eq__`, or None.
-
-    `cls.__eq__` would run a descriptor. In a `MagicMock`, that adds another mock, so a search would never end.
-    """
-    return next((vars(base)[name] for base in cls.__mro__ if name in vars(base)), None)
 
 
 def _own_slots(cls: type) -> dict[str, MemberDescriptorType]:

@@ -170,8 +170,9 @@ def _attribute(value: object, name: str) -> Iterator[object]:
     if issubclass(type(value), ModuleType):
         return  # the worker uses the sets of its own import
     part = inspect.getattr_static(value, name, None)
-    if type(part) is MemberDescriptorType or type(part).__name__ == "_tuplegetter":
-        # A slot, or a field of a tuple.
+    if (
+        type(part) is MemberDescriptorType or type(part).__name__ == "_tuplegetter"
+    ):  # a slot, or a field of a tuple
         part = getattr(value, name, None)
     yield part
 

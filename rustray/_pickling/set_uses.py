@@ -6,7 +6,6 @@ in its own order, as with `zip(words, counts)`. So the worker gets that order: s
 
 import ast
 import gc
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
@@ -20,7 +19,6 @@ _IGNORES_ORDER = frozenset(
     {
         *("Counter", "all", "any", "dict", "difference", "frozenset", "fsum", "intersection", "isin", "len"),
         *("max", "mean", "median", "min", "prod", "set", "sorted", "std", "sum", "union", "unique", "update"),
-        *("endswith", "isinstance", "issubclass", "startswith"),
     }
 )
 _APPENDS = frozenset({"append", "appendleft", "extend", "insert", "writerow"})
@@ -28,7 +26,7 @@ _SEARCHED_OBJECTS = 2000
 
 
 class SetUse(NamedTuple):
-    """An expression that may be the set `members`. Unless it `gives_positions`, it gives keys or breaks ties."""
+    """An expression that may be the set `members`. Unless it `gives_positions`, it gives the keys of a dict."""
 
     scope: Scope
     node: ast.expr
@@ -38,24 +36,6 @@ class SetUse(NamedTuple):
 
 def sets_of_functions(bindings: Bindings) -> list[Any]:
     """Return these sets for the program's functions in a snapshot, if a worker may give them another order."""
-    found = {id(use.members): use.members for use in _uses_of_functions(bindings)}
-    return list(filter(may_differ, found.values()))
-
-
-def orders_of_functions(bindings: Bindings) -> dict[str, list[list[object]]]:
-    """Return the orders of those that give positions, by the expression that names them."""
-    found: dict[int, SetUse] = {}
-    for use in _uses_of_functions(bindings):
-        if use.gives_positions:
-            found.setdefault(id(use.members), use)
-    orders = defaultdict(list)
-    for use in found.values():
-        if may_differ(use.members):
-            orders[ast.unparse(use.node)].append(list(use.members))
-    return orders
-
-
-def _uses_of_functions(bindings: Bindings) -> Iterable[SetUse]:
     functions = [
         code
         for code in bindings.code.values()
@@ -66,7 +46,8 @@ def _uses_of_functions(bindings: Bindings) -> Iterable[SetUse]:
     if not (functions and _may_hold_set(variable.value for variable in bindings.variables)):
         return []
     values = PossibleValues(ast.Module([], []), (), functions[0].__globals__, functions=functions)
-    return uses_in_order(values)
+    found = {id(use.members): use.members for use in uses_in_order(values)}
+    return list(filter(may_differ, found.values()))
 
 
 def _may_hold_set(values: Iterable[object]) -> bool:
@@ -88,12 +69,11 @@ def uses_in_order(values: PossibleValues) -> Iterator[SetUse]:
                 yield from (SetUse(scope, node, members, finder is ordered_parts) for members in sets)
 
 
-def may_differ(members: Iterable[Any]) -> bool:
-    """Numbers have the same hashes everywhere. But equal sets may have got or lost their members in different ways."""
+def may_differ(members: Iterable[object]) -> bool:
+    """Numbers have the same hashes everywhere. But a set that has lost members may have another order than its copy."""
     order = list(members)
-    if not {int, float}.issuperset(map(type, order)):
-        return len(order) > 1
-    return order != list(set(order)) or order != list(set(sorted(order)))  # noqa: C414 (the insertions decide)
+    is_numeric = {int, float}.issuperset(map(type, order))
+    return len(order) > 1 and (not is_numeric or order != list(set(order)))
 
 
 def ordered_parts(node: ast.AST, is_kept: bool = True) -> Iterator[ast.expr]:
@@ -126,27 +106,15 @@ def ordered_parts(node: ast.AST, is_kept: bool = True) -> Iterator[ast.expr]:
 
 
 def keyed_parts(tree: ast.AST) -> Iterator[ast.expr]:
-    """Yield the expressions whose members become the keys of a dict, or the columns of a table.
-
-    A ranking with `key=` counts too, because the order decides its ties.
-    """
+    """Yield the expressions whose members become the keys of a dict, or the columns of a table."""
     for node in ast.walk(tree):
         match node:
             case ast.DictComp(generators=parts):
                 yield from (part.iter for part in parts)
             case ast.Call(ast.Attribute(attr="fromkeys"), [keys, *_]):
                 yield keys
-            case ast.Call(args=[members]) if is_ranking(node):
-                yield members
-                yield from ordered_parts(members)
             case ast.For(target, iterable) if _variables_in(target) & _stored_keys(node):
                 yield iterable
-
-
-def is_ranking(call: ast.Call) -> bool:
-    """With several arguments, `max` would compare the sets themselves."""
-    has_key = any(keyword.arg == "key" for keyword in call.keywords)
-    return has_key and len(call.args) == 1 and called(call) in ("max", "min", "sorted")
 
 
 def _stored_keys(loop: ast.For) -> set[str]:

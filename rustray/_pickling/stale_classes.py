@@ -36,8 +36,9 @@ def is_stale(cls: type, attributes: Mapping[str, object]) -> bool:
 def add(cls: type) -> None:
     """Take a stored class that has just got its attributes."""
     stale.add(cls)
-    # If this Python refuses such a class, the methods keep raising.
-    with contextlib.suppress(TypeError, ValueError):
+    with contextlib.suppress(
+        TypeError, ValueError
+    ):  # this Python refuses such a class, so the methods keep raising
         if "__dataclass_params__" in vars(cls):
             _take_generated(cls, _dataclass_like(cls))
         elif "_fields" in vars(cls) and issubclass(cls, tuple):

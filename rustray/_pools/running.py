@@ -15,7 +15,7 @@ from rustray._client.session import current
 from rustray._integrations.multiprocessing import name_process
 from rustray._integrations.random_numbers import Seed, start_stream
 from rustray._maps.records import Elements, Outcome
-from rustray._maps.worker.element_loop import ElementLoop
+from rustray._maps.worker.batch import ElementLoop
 from rustray._pickling.copies import Copy, add_cache
 from rustray._pools.chunks import Call, CallChunk, ChunkResult
 from rustray._pools.variables import WorkerVariables

@@ -174,7 +174,7 @@ class PerWorker[T]:
             with keeping_global_numbers() if task else contextlib.nullcontext():
                 source = LoadedValue(self.recipe, content.strings)
         except Exception as error:
-            # See `maps.worker.element_loop`. Some errors allow no attribute, but all have a dict.
+            # See `maps.worker.batch`. Some errors allow no attribute, but all have a dict.
             vars(error)["_has_failed_to_load"] = True
             raise
         # Changes that the factory has made are no reason to run it again. A worker's modules keep them for later maps.

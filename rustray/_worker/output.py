@@ -18,8 +18,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 from rustray._base import patches
-from rustray._base.system.files import path_of, unbuffer_c_output
-from rustray._base.system.io_counters import uncounted_read
+from rustray._base.system.files import path_of, unbuffer_c_output, uncounted_read
 from rustray._base.system.modules import imported
 from rustray._base.wire.messages.tasks import Logged, Notice, Printed
 from rustray._client.records import OutputChannel, Running, Task

@@ -155,8 +155,9 @@ def ray_node(
 def _set_niceness(leader: subprocess.Popen[bytes], niceness: int) -> None:
     with contextlib.suppress(OSError):  # only root may do this
         os.setpriority(os.PRIO_PGRP, leader.pid, niceness)
-        # Linux may schedule a session as a whole.
-        Path(f"/proc/{leader.pid}/autogroup").write_text(str(niceness))
+        Path(f"/proc/{leader.pid}/autogroup").write_text(
+            str(niceness)
+        )  # Linux may schedule a session as a whole
 
 
 @pytest.fixture(scope="session")

@@ -180,8 +180,9 @@ def test_the_story_of_the_readme(backend: Backend, notebook: Notebook, tmp_path:
     assert computed("--resume") == 1
     assert run("list(fits.to_pandas().fit)").value == "[60, 60, 30, 20, 15, 12, 10]"
     assert run("all(row['curve'] == table[y:] for y, row in enumerate(fits))").value == "True"
-    # The first loop would bring it to the notebook, and the cache would notice that.
-    run("import calibration")
+    run(
+        "import calibration"
+    )  # the first loop would bring it to the notebook, and the cache would notice that
     assert [computed("--cache"), computed("--cache")] == [7, 0]
     write(2, y=12)
     assert computed("--cache") == 1

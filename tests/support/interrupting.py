@@ -94,20 +94,6 @@ def stop_at(place: Line, call: Callable[[], object]) -> bool:
     return False
 
 
-@contextlib.contextmanager
-def failing_if_it_hangs() -> Iterator[None]:
-    def fail(_number: int, _frame: FrameType | None) -> None:
-        raise AssertionError("the call hangs after the stop")
-
-    before = signal.signal(signal.SIGALRM, fail)
-    signal.setitimer(signal.ITIMER_REAL, WAIT_S)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
-
-
 def in_other_thread(call: Callable[[], Any]) -> Any:
     """The main thread could take a reentrant lock that it has left taken."""
     result = Future[Any]()
@@ -191,8 +177,7 @@ def stop_at_lines(name: str, shell: Any, lines: slice = slice(None), most: int =
     stops = 0
     for place in places[:: -(-len(places) // most)]:
         try:
-            with failing_if_it_hangs():
-                stops += stop_at(place, call)
+            stops += stop_at(place, call)
             check()
             assert in_other_thread(lambda: rustray.get(double.remote(2))) == 4
         except BaseException as error:

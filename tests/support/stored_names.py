@@ -33,8 +33,9 @@ def names_in(data: bytes) -> set[Name]:
     file = BytesIO(data)
     for start in re.finditer(rb"\x80[\x04\x05]", data):
         file.seek(start.start())
-        # These bytes may be no start of a pickle.
-        with contextlib.suppress(ValueError, MemoryError, OverflowError):
+        with contextlib.suppress(
+            ValueError, MemoryError, OverflowError
+        ):  # these bytes were no start of a pickle
             names.update(list(_globals(file)))
     return names
 

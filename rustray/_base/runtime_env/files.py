@@ -160,8 +160,9 @@ def install_once(packages: Sequence[str], folder: str, report: Callable[[str], N
         if os.path.exists(complete):
             return target
         if os.path.exists(failed) and os.stat(failed).st_mtime >= start:
-            # This worker was waiting for the failed installation.
-            raise RuntimeEnvSetupError(Path(failed).read_text())
+            raise RuntimeEnvSetupError(
+                Path(failed).read_text()
+            )  # this worker was waiting for the failed installation
         # An earlier installation has failed, or its worker was killed.
         shutil.rmtree(target, ignore_errors=True)
         try:

@@ -28,6 +28,14 @@ def is_virtual(path: str) -> bool:
     return f"{path}/".startswith(("/proc/", "/sys/", "/dev/")) and not path.startswith("/dev/shm/")
 
 
+class IoCounters(NamedTuple):
+    read: int
+    written: int
+
+
+_uncounted_bytes = 0
+
+
 def read_system_file(path: str | os.PathLike[str]) -> bytes:
     """Return a short file of /proc or /sys. Nodes do this all night, and `open` takes several times as long."""
     fd = os.open(path, os.O_RDONLY)
@@ -45,6 +53,44 @@ def read_end(path: str, size: int) -> str:
             return file.read().decode(errors="replace")
     except OSError:
         return ""
+
+
+def uncount(size: int) -> None:
+    """Hide bytes that were read from `io_counters`, because they are no data of a task."""
+    global _uncounted_bytes
+    _uncounted_bytes += size
+
+
+def uncounted_read(fd: int, size: int, offset: int) -> bytes:
+    """Do the same as `os.pread`, but hide the bytes from `io_counters`."""
+    data = os.pread(fd, size, offset)
+    uncount(len(data))
+    return data
+
+
+def io_counters() -> IoCounters | None:
+    """Return the bytes of all calls of `read` and `write` in this process, or None on systems without /proc."""
+    try:
+        text = read_system_file("/proc/self/io")
+    except OSError:
+        return None
+    counters = _counters_in(text)
+    read = counters.read - _uncounted_bytes
+    uncount(len(text))
+    return counters._replace(read=read)
+
+
+def bytes_read_by(native_id: int | None) -> int:
+    """Return the bytes of all calls of `read` in a running thread. 0 if they are unknown."""
+    try:
+        return _counters_in(read_system_file(f"/proc/self/task/{native_id}/io")).read
+    except OSError:
+        return 0
+
+
+def _counters_in(text: bytes) -> IoCounters:
+    words = text.split()
+    return IoCounters(read=int(words[1]), written=int(words[3]))  # "rchar" and "wchar" in proc_pid_io(5)
 
 
 _tcp_sockets: dict[str, str] = {}

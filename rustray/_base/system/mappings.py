@@ -8,7 +8,7 @@ import os
 import sys
 import time
 
-from rustray._base.system.io_counters import uncounted_read
+from rustray._base.system.files import uncounted_read
 from rustray._base.system.memory import memory_file
 
 HUGE_PAGE = 2 << 20

@@ -15,7 +15,7 @@ import time
 from typing import TYPE_CHECKING
 
 from rustray._base.system.children import TRACKER_COMMAND
-from rustray._base.system.io_counters import uncounted_read
+from rustray._base.system.files import uncounted_read
 from rustray._base.system.processes import all_pids, create_time, has_proc, stat_fields
 
 if TYPE_CHECKING:

@@ -8,9 +8,7 @@ from dataclasses import dataclass
 
 from rustray._cells.code.assigned_names import identifiers_in
 
-_REPLACING = re.compile(r"(Set|use)([_A-Z]|$)|set(?!up|attr|p$)|(field_size_limit|umask)$")
-_RETURNING_OLD = re.compile(r"[Ss]et[_A-Z]|(field_size_limit|setlocale|umask)$")
-"""In `old = ...`, only these count. Other calls whose result is kept, such as `setdiff` or `update`, compute it."""
+_REPLACING = re.compile(r"(Set|use)([_A-Z]|$)|set(?!up|attr|p$)|field_size_limit$")
 _ADDING = re.compile(
     r"(enable|disable|register|update|autolog|add_enabled)([_A-Z]|$)"
     r"|add_(type|\w*(constructor|representer|resolver))$"  # most other `add_...` change an argument or a figure
@@ -20,6 +18,7 @@ _SQL_SETTING = re.compile(
     r"\s*(SET|RESET)\s+(?:GLOBAL\s+|SESSION\s+)?(\w*)\s*(=|;|TO\b|$|(?<=VARIABLE )|(?<=TIME ))", re.IGNORECASE
 )
 _BLOCKS = "body", "orelse", "finalbody", "handlers", "cases"
+IN_MODULE = "<local module>"
 
 
 @dataclass(eq=False)
@@ -33,9 +32,7 @@ class Site:
     shown
         The place in the user's spelling. It never has the value, which may be a secret.
     function
-        The global name of the function or class that has this statement, or "".
-    module
-        The local module that has it, or "" for the notebook.
+        The global name of the function or class that has this statement, `IN_MODULE`, or "".
     """
 
     statement: ast.stmt
@@ -43,7 +40,6 @@ class Site:
     call: ast.Call | None
     shown: str
     function: str
-    module: str = ""
 
     @functools.cached_property
     def root(self) -> str:
@@ -51,7 +47,7 @@ class Site:
 
     @functools.cached_property
     def names(self) -> list[str]:
-        return sorted(identifiers_in(self.call or self.statement))
+        return sorted(identifiers_in(self.statement))
 
     @functools.cached_property
     def text(self) -> str:
@@ -65,8 +61,8 @@ class Site:
         return _name_of(self.place)
 
     @property
-    def keeps_result(self) -> bool:
-        return self.call is not None and isinstance(self.statement, ast.Assign)
+    def is_in_module(self) -> bool:
+        return self.function == IN_MODULE
 
     @property
     def is_undoing(self) -> bool:
@@ -120,13 +116,6 @@ def find_sites(nodes: Iterable[ast.AST], imports: ImportedNames, function: str =
         match node:
             case ast.Import() | ast.ImportFrom():
                 imports.add(node)
-            case ast.Assign([ast.Name()], ast.Call(func=place) as call):
-                if (
-                    _RETURNING_OLD.match(_name_of(place))
-                    and (shown := _shown_call(call))
-                    and "(" not in shown
-                ):
-                    yield Site(node, place, call, shown, function)
             case ast.Assign(targets=targets):
                 for target in targets:
                     yield from _assignments(node, getattr(target, "elts", [target]), function)

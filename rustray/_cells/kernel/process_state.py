@@ -1,6 +1,6 @@
 """Sends or names the state of the kernel's process that a remote cell would use."""
 
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
@@ -11,16 +11,13 @@ from rustray._base.system.modules import lazy_import_of
 from rustray._cells.code.cell_source import CellCode
 from rustray._cells.code.library_settings import AUTOLOG, Setting, recorded
 from rustray._cells.code.once import note_once
-from rustray._cells.code.setting_sites import Site
 from rustray._cells.kernel.sent_settings import send_settings
 from rustray._cells.kernel.setting_watch import present_settings
 from rustray._cells.variables.sharing import with_globals
 from rustray._client.session import Session, current
 from rustray._integrations import package_of, pyro
 from rustray._integrations.mlflow import active_run_name
-from rustray._pickling.bindings import Bindings
 from rustray._pickling.global_names import global_names, imported_modules
-from rustray._pickling.local_modules.reach import Reach
 
 
 def prepare_settings(
@@ -36,10 +33,9 @@ def prepare_settings(
     settings = present_settings(space)
     used = with_globals(code.reads, space) if settings else {}
     paths = {setting.path for setting in own}
-    reach = Reach(partial(_add_cell, code, space))
 
     def is_own(setting: Setting) -> bool:
-        return setting.path in paths or _may_run(setting.site, used, reach)
+        return setting.path in paths or setting.site.function in used
 
     if refusals := send_settings(current(), settings, is_own, may_refuse=not is_workspace):
         packages = _used_packages(code, space) | _packages_of(used.values())
@@ -61,19 +57,9 @@ def prepare_settings_of_call(space: dict[str, object], session: Session, code: o
     """Send the notebook's settings of libraries with the function of a task or a map, or with an actor's class."""
     settings = present_settings(space)
     used = _variables_of(code, space) if settings else {}
-    reach = Reach(lambda bindings: bindings.add_values([code]))
-    for refusal in send_settings(session, settings, lambda setting: _may_run(setting.site, used, reach)):
+    for refusal in send_settings(session, settings, lambda setting: setting.site.function in used):
         if not refusal.setting.is_certain and refusal.setting.package in _packages_of(used.values()):
             note_once(str(refusal))
-
-
-def _may_run(site: Site, used: Container[str], reach: Reach) -> bool:
-    """Return whether work may call the function that has a site. `used` has the notebook's variables of that work."""
-    return reach.may_use(site.module, site.function) if site.module else site.function in used
-
-
-def _add_cell(code: CellCode, space: dict[str, object], bindings: Bindings) -> None:
-    bindings.add_cell(code.compiled(), {name: space[name] for name in code.reads if name in space})
 
 
 def _variables_of(code: Any, space: dict[str, object]) -> dict[str, object]:

@@ -48,10 +48,7 @@ class Refusal(NamedTuple):
     def __str__(self) -> str:
         setting = self.setting
         remedy = "Run that line in a cell that begins with %%remote --setup."
-        if setting.site.module:
-            function = f"{setting.site.module}.{setting.site.function}"
-            remedy = f"That line is in {function}. Call it in a cell that begins with %%remote --setup."
-        elif not setting.is_certain and setting.site.call:
+        if not setting.is_certain and setting.site.call:
             remedy = "Run its cell again, or put %load_ext rustray above it."
         return (
             f"the workers cannot get the setting `{setting.site.shown}`, because {self.reason}. Without it, "
@@ -68,8 +65,8 @@ def send_settings(
 ) -> list[Refusal]:
     """Let the next work of this thread get the settings. Return those that cannot be sent.
 
-    The work repeats its own settings itself, so they cannot make it fail. They count for the cache only in a local
-    module, whose function may skip a line that has run before.
+    The work repeats its own settings itself. So they cannot make it fail, and they do not count for the cache.
+    Neither can the settings of a local module, because the work may call their function.
     With `may_refuse`, a worker fails if it imports a library whose setting has certainly run and cannot be sent.
     """
     is_only_here = functools.cache(lambda: _is_only_here(session))
@@ -77,7 +74,7 @@ def send_settings(
     counted: dict[bytes, SettingLine] = {}
     refusals = []
     for setting in settings:
-        is_optional = is_own(setting)
+        is_optional = is_own(setting) or setting.site.is_in_module
         try:
             line = _line_for(setting, is_only_here)
         except _Unsendable as reason:
@@ -88,7 +85,7 @@ def send_settings(
                 line = line._replace(source=f"try: {line.source}\nexcept Exception: pass")
             mark = _hash_of_line(line)
             tables = [lines[_library_of(setting)]]
-            if not is_optional or setting.site.module:
+            if not is_own(setting):
                 tables.append(counted)
             for table in tables:
                 table.pop(mark, None)

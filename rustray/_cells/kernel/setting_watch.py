@@ -15,7 +15,6 @@ import warnings
 import weakref
 from collections import ChainMap
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from opcode import opmap
 from types import CodeType, FrameType, FunctionType
 from typing import Any
@@ -23,7 +22,7 @@ from typing import Any
 from rustray._base import patches
 from rustray._cells.code.assigned_names import all_nodes, stored_names
 from rustray._cells.code.library_settings import Setting, recorded
-from rustray._cells.code.setting_sites import ImportedNames, Site, called_names, find_sites
+from rustray._cells.code.setting_sites import IN_MODULE, ImportedNames, Site, called_names, find_sites
 from rustray._cells.code.uses import magic_statements
 from rustray._client import process_context, setup_steps
 from rustray._pickling import modules
@@ -104,8 +103,8 @@ def _listen_in_module_of(name: str, space: Mapping[str, object]) -> None:
         warnings.catch_warnings(action="ignore"),
         contextlib.suppress(SyntaxError, ValueError, RecursionError),
     ):
-        sites += find_sites(ast.parse(local.source.text).body, imports)
-    sites = [replace(site, module=local.name) for site in sites if site.root in imports.full_names]
+        sites += find_sites(ast.parse(local.source.text).body, imports, IN_MODULE)
+    sites = [site for site in sites if site.root in imports.full_names]
     recorded.imports.full_names = imports.full_names | recorded.imports.full_names
     for function in value, *_functions_of(value.__globals__):
         if id(code := function.__code__) not in _sites:

@@ -89,10 +89,8 @@ class NestRecord(NamedTuple):
         ]
         work = [*earlier.work, *((start + at, self.run.usage.work_s + work_s) for at, work_s in own.work)]
         drawn = list(earlier.drawn)
-        for iteration in own.drawn:
-            element = first + iteration.element
-            inputs = {**outer, **iteration.inputs}
-            drawn.append(iteration._replace(element=element, inputs=inputs))
+        for one in own.drawn:
+            drawn.append(one._replace(element=first + one.element, inputs={**outer, **one.inputs}))
         preview = own._replace(
             drawn=drawn[-MAX_DRAWN:],
             undrawn=earlier.undrawn + own.undrawn + max(0, len(drawn) - MAX_DRAWN),

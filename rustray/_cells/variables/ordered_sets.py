@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.errors import UnsupportedError
 from rustray._pickling.possible_values import called
-from rustray._pickling.set_uses import PASSES_ITEMS, USES_POSITIONS, is_ranking
+from rustray._pickling.set_uses import PASSES_ITEMS, USES_POSITIONS
 
 IN_ORDER = "__cell_in_order__"
 """The variable with `in_order`."""
@@ -20,8 +20,7 @@ IN_ORDER = "__cell_in_order__"
 class SetOrder(NamedTuple):
     """A set from which code builds a sequence, with the order and the hashes that it has in the notebook.
 
-    Unless it `gives_positions`, it only gives the keys of a dict, or breaks ties. Few programs need that order, so it
-    causes no error.
+    Unless it `gives_positions`, it only gives the keys of a dict. Few programs need their order, so it causes no error.
     """
 
     members: Any
@@ -61,7 +60,7 @@ def keep_orders(node: ast.AST) -> None:
             node.iter = ordered(node.iter)
         case ast.Starred(ctx=ast.Load()):
             node.value = ordered(node.value)
-        case ast.Call() if called(node) in PASSES_ITEMS | USES_POSITIONS or is_ranking(node):
+        case ast.Call() if called(node) in PASSES_ITEMS | USES_POSITIONS:
             node.args = [ordered(part, called(node)) for part in node.args]
 
 
@@ -72,6 +71,6 @@ def in_order(orders: Mapping[int, tuple[str, SetOrder]], value: Any, reader: str
     name, (members, order, *_rest, gives_positions) = orders[id(value)]
     if len(members) == len(order) and members.issuperset(order):
         return order
-    if reader in ("iter", "max", "min", "sorted") or not gives_positions:
+    if reader == "iter" or not gives_positions:
         return value
     raise changed_order(name)

@@ -50,8 +50,9 @@ class Cards:
         library = self._library = self._stack.enter_context(nvml())
         handles = {}
         if library is not None:
-            # If a card has failed, the later numbers are in doubt.
-            with contextlib.suppress(library.NVMLError):
+            with contextlib.suppress(
+                library.NVMLError
+            ):  # a card has failed, so the later numbers are in doubt
                 for index in range(library.nvmlDeviceGetCount()):
                     handle = library.nvmlDeviceGetHandleByIndex(index)
                     uuid = os.fsdecode(library.nvmlDeviceGetUUID(handle))

@@ -369,8 +369,9 @@ class NodeProcess(Daemon[NodeSettings]):
 
     async def end(self) -> None:
         if self._link is not None:
-            # Its drivers can then tell a stop from a crash.
-            self.update_registry(joined=False, is_stopping=True)
+            self.update_registry(
+                joined=False, is_stopping=True
+            )  # its drivers can then tell a stop from a crash
             if self._host.agent is not None:
                 if (metrics := self._host.agent.task_metrics.take()) is not None:
                     self._link.send(metrics)

@@ -22,7 +22,6 @@ from rustray._fingerprints.files.appended import NO_ROWS, is_disposable
 from rustray._fingerprints.files.call_sites import Branch
 from rustray._fingerprints.files.folder_uses import FolderUses, Listings
 from rustray._fingerprints.files.names import is_pattern
-from rustray._fingerprints.files.scripts import ScratchWatch
 from rustray._fingerprints.files.stamps import (
     FINE_TICK_S,
     FOLDER,
@@ -179,7 +178,7 @@ class ElementFiles:
         self._truncated: set[str] = set()
         self._appended: set[str] = set()
         self._read_back: set[str] = set()
-        self._scratch: dict[str, ScratchWatch] = {}
+        self._scratch: set[str] = set()
         self._used_after_change: set[str] = set()  # Python has not seen who has changed them
         self._hashes: dict[str, bytes] = {}  # of the inputs that have appeared during the map
         self._before_program: set[str] = set()
@@ -191,8 +190,9 @@ class ElementFiles:
         self._renamed: set[str] = set()
         self._writes: Counter[str] = Counter()  # how often each path was opened, or written in another way
         self._streams: dict[str, Streams] = {}
-        # Compiled code has got the path, and Python has not opened it since.
-        self._handed_on: set[str] = set()
+        self._handed_on: set[str] = (
+            set()
+        )  # compiled code has got the path, and Python has not opened it since
         self._branches: dict[str, Branch] = {}
         self.listings = Listings() if is_of_loop else None
         self.created: set[str] = set()
@@ -329,9 +329,9 @@ class ElementFiles:
         is_own = path in self._truncated or path in self._removed  # a second run would begin it anew
         return is_of_user(path) and not (is_own or path.endswith(".log"))
 
-    def watch_scratch(self, name: str) -> None:
-        """A script is about to start, which may write this file and read it back."""
-        self._scratch.setdefault(self._paths.short(name), ScratchWatch(name))
+    def mark_as_scratch(self, name: str) -> None:
+        """Record that a script will read this file back, if it writes it."""
+        self._scratch.add(self._paths.short(name))
 
     def mark_as_database(self, name: str) -> None:
         self._shared.add(self._paths.short(name))
@@ -358,11 +358,10 @@ class ElementFiles:
         reused = (
             self._used_after_change.difference(self._truncated, self._updated) if has_unseen_writes else ()
         )
-        scratch = [path for path, watch in self._scratch.copy().items() if watch.was_written_and_read()]
-        self._read_back.update(scratch)
+        self._read_back |= self._scratch.intersection(left)
         files = {}
         hidden_reads = []
-        for path in {*left, *self._outputs.copy(), *reused, *scratch} - self._of_log_handlers - self._shared:
+        for path in {*left, *self._outputs.copy(), *reused} - self._of_log_handlers - self._shared:
             is_read = path in self._read_back or (Use.READ, path) in self._inputs
             is_log = path.endswith(".log") and not is_read
             if is_log or left.get(path) in (FOLDER, IGNORED):
@@ -389,8 +388,9 @@ class ElementFiles:
         by_others = {path for path in left if self._inputs.get((Use.PASSED, path)) == MISSING}
         changed = (self.created | self._removed | by_others) - self._of_log_handlers
         entries = [path for path in changed if is_of_user(path) and not path.endswith(".log")]
-        temporary = [path for path in entries if path in self.created and path not in left]
-        return listings.uses(entries, temporary, kept=set(entries) - set(temporary) - self._removed)
+        return listings.uses(
+            entries, temporary=[path for path in entries if path in self.created and path not in left]
+        )
 
     def _write_of(self, path: str, *, is_changed: bool, is_reused: bool) -> tuple[Write, bytes | None]:
         is_by_python = path in self._outputs

@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Any
 
 from rustray._base import patches
 from rustray._base.system.files import is_virtual
-from rustray._base.system.io_counters import is_thread_uncounted
 from rustray._fingerprints.files import call_sites, scripts
 from rustray._fingerprints.files.appended import is_log_handler
 from rustray._fingerprints.files.names import words
@@ -187,7 +186,6 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
         and type(args[0]) is str
         and args[2] & os.O_ACCMODE == os.O_RDONLY
         and not import_reads.importer.depth
-        and not is_thread_uncounted()
     ):
         for observation in _running.copy():  # the system counts the bytes of the whole process
             observation.opened[args[0]] = observation.opened.get(args[0], 0) + 1
@@ -237,9 +235,9 @@ def _loop_and_user(caller: FrameType | None) -> tuple[Observation, FrameType] | 
 def _record_branch(path: str, caller: FrameType | None) -> None:
     if caller is not None and caller.f_code.co_name in _TESTS and (running := _loop_and_user(caller)):
         observation, frame = running
-        if (listings := observation.files().listings) and call_sites.repeats_while_true(frame):
-            name = observation.observer.paths.short(os.path.normpath(path))
-            listings.add_tested_name(call_sites.site_of(frame), name)
+        if call_sites.repeats_while_true(frame):  # it looks for a free name, as a listing would
+            folder, name = os.path.split(os.path.normpath(path))
+            _record_listing(f"{folder}{MATCHING}{re.escape(name)}$", caller)
         elif branch := call_sites.branch_if_missing(frame):
             observation.files().add_branch(path, branch)
 
@@ -272,7 +270,7 @@ def _record_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -
         elif event == "os.remove":
             observation.files().remove(_absolute(args[0]))
     if event in ("os.system", "subprocess.Popen"):
-        _watch_scratch_files(event, args)
+        _record_scratch_files(event, args, caller)
     for use, path in uses:
         _record(use, path, caller)
         if use in (Use.LISTED, Use.MATCHED):
@@ -283,11 +281,12 @@ def _record_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -
                 _record(Use.STAT, f"{path}/{name}", caller)
 
 
-def _watch_scratch_files(event: str, args: tuple[Any, ...]) -> None:
+def _record_scratch_files(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
     arguments, folder = (args, "") if event == "os.system" else args[1:3]
     for path in map(_absolute, scripts.scratch_files(map(_string, arguments), _string(folder or ""))):
+        _record(Use.PASSED, path, caller)
         for observation in observations():
-            observation.files().watch_scratch(path)
+            observation.files().mark_as_scratch(path)
 
 
 def _is_query(event: str, args: tuple[Any, ...]) -> bool:

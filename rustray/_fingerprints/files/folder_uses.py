@@ -1,13 +1,9 @@
 """Records the listings of folders with which the user's code in a loop may see what other iterations do.
 
 Libraries list folders for their own purposes, and `name in os.listdir(folder)` only tests one file. Neither counts.
-The tests of `while exists(name)` count if they have tried several names, or if the iteration has taken the free one.
-Otherwise the code has only waited, as for a lock.
 `_maps/job/shared_folders.py` compares the iterations.
 """
 
-import os
-import re
 from collections import defaultdict
 from collections.abc import Collection, Hashable
 from typing import NamedTuple
@@ -44,17 +40,12 @@ class Listings:
         self._sites: dict[str, set[Hashable]] = defaultdict(set)
         self._searches: set[Hashable] = set()
         self._found: set[str] = set()
-        self._tested: dict[Hashable, set[str]] = defaultdict(set)
 
     def add(self, site: Hashable, path: str) -> None:
         """`path` is a folder, or the path of a `MATCHED` entry."""
         folder, _, expression = path.partition(MATCHING)
         self._by_site[site].add((folder, expression))
         self._sites[folder].add(site)
-
-    def add_tested_name(self, site: Hashable, path: str) -> None:
-        """The condition of a `while` loop has tested whether this path exists."""
-        self._tested[site].add(path)
 
     def cover(self, path: str) -> bool:
         return bool(self._sites) and parent(path) in self._sites
@@ -64,11 +55,7 @@ class Listings:
         self._searches |= self._sites[parent(path)]
         self._found.add(path)
 
-    def uses(self, entries: Collection[str], temporary: Collection[str], kept: set[str]) -> FolderUses:
-        """`kept` has the entries that the iteration has created, and has not removed."""
+    def uses(self, entries: Collection[str], temporary: Collection[str]) -> FolderUses:
         by_site = self._by_site.copy()
         listings = {listing for site in by_site.keys() - self._searches for listing in by_site[site]}
-        for paths in self._tested.copy().values():
-            if len(paths) > 1 or not kept.isdisjoint(paths):
-                listings.update((parent(path), f"{re.escape(os.path.basename(path))}$") for path in paths)
         return FolderUses(listings, self._found.copy(), entries, temporary)

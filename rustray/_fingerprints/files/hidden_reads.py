@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import Collection, Iterator
 from itertools import islice
 
-from rustray._base.system.io_counters import uncount
+from rustray._base.system.files import uncount
 from rustray._fingerprints.files.element_files import size_of
 from rustray._fingerprints.files.names import words
 from rustray._fingerprints.files.stamps import Paths, is_data, parent

@@ -20,9 +20,9 @@ from itertools import islice
 from types import CodeType, FrameType
 from typing import NamedTuple
 
-from rustray._base.system.files import has_open_stream, is_virtual
-from rustray._base.system.io_counters import io_counters
+from rustray._base.system.files import bytes_read_by, has_open_stream, io_counters, is_virtual
 from rustray._client.clock import SLOW_SHARE
+from rustray._client.reactor import THREAD_NAME
 from rustray._fingerprints.files import events
 from rustray._fingerprints.files.appended import is_log_handler
 from rustray._fingerprints.files.element_files import ElementFiles, FileWrites, is_of_user
@@ -87,8 +87,7 @@ class UnseenReads(NamedTuple):
     has_program
         Whether this worker has started a program for the map. It may have kept the answer for later elements.
     has_bytes
-        Whether the process has read clearly more bytes than Python's own files explain, in this batch or an earlier
-        one. Compiled code may have kept them too.
+        Whether the process has read clearly more bytes than Python's own files explain.
     suspects
         The files that other inputs name, and that fit the unexplained bytes: see `hidden_reads`.
     """
@@ -159,7 +158,7 @@ class Observer:
         The files from which the worker has loaded variables and `per_worker` values.
     memos
         The memoised functions that the map uses, by their code.
-    has_program, has_bytes
+    has_program
         See `UnseenReads`.
     """
 
@@ -167,7 +166,6 @@ class Observer:
         self.paths = Paths(is_copy=is_copy)
         self.is_cached = waits
         self.has_program = False
-        self.has_bytes = False
         if waits:
             time.sleep(FINE_TICK_S)
         self.since = time.time()
@@ -284,6 +282,8 @@ class BatchFiles:
         )
         self._id = os.urandom(8)
         self._refused: dict[int, str] = {}
+        # The background thread is measured first here, and last in `_unseen`, so that none of its reads is missed.
+        self._background_reads = _background_reads()
         self._counters = io_counters()
         self._modules = len(sys.modules)
         self._connections = events.connections
@@ -334,7 +334,6 @@ class BatchFiles:
             self.folders.remove_empty()
         elements = self.elements.copy()
         unseen_reads, has_unseen_writes = self._unseen(set(elements.values()))
-        self.observer.has_bytes |= unseen_reads.has_bytes
         finished = {position: files for position, files in elements.items() if position in positions}
         stamps = {files: files.stamps(has_unseen_writes) for files in set(finished.values())}
         return FileReport(
@@ -344,7 +343,7 @@ class BatchFiles:
             loaded=self.observer.loaded,
             refused=self._refused.copy(),
             kept=self.observer.kept_files(_inputs(stamps.values()), has_changed),
-            unseen_reads=unseen_reads._replace(has_bytes=self.observer.has_bytes),
+            unseen_reads=unseen_reads,
             has_unseen_writes=has_unseen_writes,
             worker=self.observer.worker,
             imported=self.observer.imported(),
@@ -393,6 +392,8 @@ class BatchFiles:
             slack += _START_SLACK
         texts = {path for files in elements for path in files.inputs()} if self.observer.is_cached else set()
         least = 0 if texts else slack
+        if read > least:
+            read -= _background_reads() - self._background_reads
         for path, count in self.opened.copy().items():
             if read > least and os.path.isfile(path):
                 with contextlib.suppress(OSError):
@@ -408,6 +409,13 @@ class BatchFiles:
         if not (has_bytes or suspects) or events.connections != self._connections or has_open_stream():
             return UnseenReads()
         return UnseenReads(has_bytes=has_bytes, suspects=suspects)
+
+
+def _background_reads() -> int:
+    """Return the bytes that RustRay's background thread has read, for example to measure the free memory."""
+    return sum(
+        bytes_read_by(thread.native_id) for thread in threading.enumerate() if thread.name == THREAD_NAME
+    )
 
 
 def _readable_bytes(path: str) -> int:

@@ -1,12 +1,11 @@
 """Finds the scratch files in the text of a shell script: it redirects output into them, and a later command reads them.
 
-The text only says which files to watch. Such a file counts if its times show a write and a read during an element.
+The text only says which files to watch. Such a file counts once it has really changed during an element.
 """
 
 import contextlib
 import functools
 import os
-import posix
 import re
 import shlex
 from collections.abc import Iterable, Iterator
@@ -22,29 +21,6 @@ _WITHOUT_INPUTS = frozenset({"chmod", "echo", "printf", "rm", "touch"})
 _TESTS = frozenset({"-e", "-f", "-s"})
 
 
-class ScratchWatch:
-    """One of these files, as it was before the script started. Without access times, it never counts as used."""
-
-    def __init__(self, path: str) -> None:
-        self._path = path
-        self._before = _status(path)
-
-    def was_written_and_read(self) -> bool:
-        before, now = self._before, _status(self._path)
-        if now is None or (before is not None and before.st_ctime_ns == now.st_ctime_ns):
-            return False
-        # Another worker may have written the file again since the read.
-        if before is not None and before.st_ino == now.st_ino and before.st_atime_ns != now.st_atime_ns:
-            return True
-        return now.st_atime_ns > now.st_mtime_ns
-
-
-def _status(path: str) -> os.stat_result | None:
-    with contextlib.suppress(OSError):
-        return posix.stat(path)
-    return None
-
-
 def scratch_files(arguments: Iterable[str], folder: str) -> Iterator[str]:
     """Yield the scratch files of a command line and of the scripts that it names, inside its working `folder`."""
     for argument in arguments:
@@ -54,9 +30,7 @@ def scratch_files(arguments: Iterable[str], folder: str) -> Iterator[str]:
 
 
 def _scripts(argument: str, folder: str) -> Iterator[str]:
-    if ".sh" not in argument:  # splitting each argument would be slow
-        return
-    for word in words(argument):
+    for word in words(argument) if ".sh" in argument else ():
         if word.endswith(".sh") and os.path.isfile(script := os.path.join(folder, word)):
             with contextlib.suppress(OSError), open(script, errors="replace") as file:
                 yield file.read(MAX_CHARACTERS)

@@ -153,8 +153,7 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
     """
     parts = differing(ignore.applied_to(before), ignore.applied_to(now))
     parts += [part for part in ignore.applied_to(before) if part.endswith(_WAS_IGNORED) and part not in now]
-    one_sided = before.keys() ^ now.keys()
-    parts += sorted(part for part in one_sided if part.endswith(IF_ANY) and not ignore.covers(part))
+    parts += sorted(part for part in before.keys() ^ now.keys() if part.endswith(IF_ANY))
     if not parts:
         return SAME
     changes = []

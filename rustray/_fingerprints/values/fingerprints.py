@@ -269,8 +269,6 @@ def _add_subject(hasher: PartHasher, subject: Subject, options: TaskOptions) -> 
         hasher.add_plain(title, value)
     hasher.add_plain("the option depends_on", subject.depends_on and subject.depends_on.paths, is_code=True)
     hasher.finish()
-    if not isinstance(code, str):  # a cell has these orders among its values
-        hasher.add_set_orders()
     _add_settings(hasher, subject.settings)
     _add_process_context(hasher, options)
     add_setup(hasher, with_versions=options.cache)

@@ -22,7 +22,6 @@ from rustray._fingerprints.values import modules
 from rustray._fingerprints.values.bytecode import CodeFacts, read_code
 from rustray._fingerprints.values.comparison import (
     GENERATOR,
-    IF_ANY,
     NOTHING,
     SHARING,
     Ignore,
@@ -47,7 +46,6 @@ from rustray._pickling.local_modules.imports import imports_for
 from rustray._pickling.local_modules.nodes import is_internal
 from rustray._pickling.modules import DISPATCHER, is_local
 from rustray._pickling.pickler import reduce_dispatcher
-from rustray._pickling.set_uses import orders_of_functions
 from rustray.stable import hashed_name
 
 _FROM_FIELDS = {
@@ -227,15 +225,6 @@ class PartHasher(ValueHasher):
                 self.add_plain(member_of(group, title), None, is_code)
             else:
                 self.add_setting(member_of(group, title), members[title], is_code)
-
-    def add_set_orders(self) -> None:
-        """After `finish`, add the order of each set from which a function builds a sequence.
-
-        Each process has another order of strings, and the program labels such a sequence in its present one.
-        """
-        for name, orders in orders_of_functions(self._bindings).items():
-            if self.counts(title := f"the order of the set `{name}`{IF_ANY}"):
-                self.add_setting(title, orders)
 
     def add_cell(self, code: CodeType, variables: dict[str, object]) -> None:
         self.add("the cell", code, is_code=True)

@@ -25,7 +25,7 @@ from hashlib import sha256
 from io import BytesIO
 from itertools import count, repeat
 from pathlib import PurePath
-from types import BuiltinFunctionType, FunctionType, ModuleType, SimpleNamespace
+from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -47,11 +47,10 @@ from rustray._fingerprints.values.plain_data import (
 )
 from rustray._fingerprints.values.texts import LONG_COLUMN, MAX_PATH, JoinedStrings
 from rustray._integrations import class_name
-from rustray._integrations.opened_files import without_reports
 from rustray._integrations.registry import integration
 from rustray._pickling.annotations import random_identity
 from rustray._pickling.hooks import collecting
-from rustray._pickling.layouts import dict_of, layout_of, special_method
+from rustray._pickling.layouts import dict_of, layout_of
 from rustray._pickling.library_objects import own_reduction, reduce_callable
 from rustray._pickling.local_modules import memory_maps
 from rustray._pickling.markers import reduce_marker
@@ -384,7 +383,7 @@ class ValueHasher(ABC):
             self._add_reduced(value, kind)
             if self._inside is not None and _is_marker(value):
                 self._write(self._places[id(value)][1])
-            if issubclass(kind, os.PathLike) and callable(special_method(kind, "__fspath__")):
+            if issubclass(kind, os.PathLike):
                 self._note_string(os.fsdecode(value))
             for column in texts.hidden_columns(value, name):
                 self._add_column("strings", column)
@@ -431,9 +430,9 @@ class ValueHasher(ABC):
     def _add_reduced(self, value: Any, kind: type) -> None:
         reduced = self._reduce(value, kind)
         if isinstance(reduced, str):  # a variable of a module, such as a compiled or decorated function
-            value = without_reports(value)
-            self._write("variable", reduced, type(value).__name__)
-            self._add((_module_of(value, reduced), getattr(value, "__wrapped__", None)))
+            self._write("variable", reduced, kind.__name__)
+            module = sys.modules.get(pickle.whichmodule(value, reduced))  # type: ignore[attr-defined]
+            self._add((module, getattr(value, "__wrapped__", None)))
         else:
             for name in (getattr(reduced[0], "__name__", ""), getattr(reduced[0], "__module__", "")):
                 if name in LIVE_VALUES:
@@ -487,13 +486,6 @@ def _unique(objects: list[object]) -> Sequence[object]:
     return list({id(value): value for value in objects}.values())
 
 
-def _module_of(value: Any, name: str) -> object:
-    """Return the module that has a variable. A patch may have replaced a built-in function there."""
-    if type(value) is BuiltinFunctionType and value.__module__:
-        return sys.modules.get(value.__module__)
-    return sys.modules.get(pickle.whichmodule(value, name))  # type: ignore[attr-defined]
-
-
 def _has_names(items: object) -> bool:
     if type(items) is not dict or len(items) > MAX_MEMBERS:
         return False
@@ -503,7 +495,7 @@ def _has_names(items: object) -> bool:
 def _is_marker(value: object) -> bool:
     """Return whether an instance of the user's class has no state, so that only its variable tells it from others."""
     kind: Any = type(value)
-    if not _is_own_name(class_name(kind)) or layout_of(kind).has_own_equality:
+    if kind.__eq__ is not object.__eq__ or not _is_own_name(class_name(kind)):
         return False
     return not (dict_of(value) or layout_of(kind).slots)
 
@@ -547,8 +539,7 @@ def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
     if name in (
         "scipy.spatial._kdtree.KDTree",
         "scipy.spatial._ckdtree.cKDTree",
-    ):
-        # The nodes of this tree contain addresses.
+    ):  # its nodes contain addresses
         return value.data, value.indices, value.leafsize, value.boxsize, value.size
     # Writes through a memory map need not change the time of the file, so then the content counts.
     if (view := memory_maps.view_of(value)) is not None and not is_open_for_writing(view.path):

@@ -13,8 +13,7 @@ from rustray._changes.agreement import MAX_ENTRIES, Fills, fill_of, fills_of_mem
 from rustray._changes.judge import Judgement, Verdict, judge, may_collect
 from rustray._changes.program import Program
 from rustray._changes.uses import Function
-from rustray._integrations import sklearn
-from rustray._pickling import copies, modules
+from rustray._pickling import copies
 from rustray._pickling.local_modules import origins
 from rustray._pickling.local_modules.baseline import changed_states
 from rustray._pickling.local_modules.edits import AttributeEdit, ReplaceItems
@@ -120,18 +119,8 @@ class HiddenState:
         if judgement.verdict is Verdict.MEMO and isinstance(value, dict | list):
             self._memos.setdefault(place, _Memo()).update(value)
         elif judgement.verdict is Verdict.LOAD and value is not None and place not in self.loads:
-            self.loads |= fill_of(place, self._comparable(place, value))
+            self.loads |= fill_of(place, value)
             self._new |= self.loads
-
-    def _comparable(self, place: str, value: object) -> object:
-        """Return the arrays of an estimator that is fitted only once, because that fit may have used an input."""
-        if not (arrays := sklearn.fitted_arrays(value)):
-            return value
-        program = Program((*self._cells, *(local.source.text for local in modules.all_local())), self._body)
-        is_fitted_again = program.may_call_again(
-            place.rpartition(".")[2], [*sklearn.FIT_METHODS, "partial_fit"]
-        )
-        return value if is_fitted_again else arrays
 
 
 class _Memo:

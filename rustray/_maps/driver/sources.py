@@ -59,8 +59,6 @@ def _names_local_module(pickle: bytes) -> bool:
 class Source:
     """The results of an earlier stage, as one argument of the next. It does not keep the `MapResults` alive.
 
-    Its stored values have the changes that the program had made at its creation, and no later ones.
-
     Attributes
     ----------
     is_live
@@ -72,7 +70,7 @@ class Source:
     def __init__(self, results: MapResults[Any], *, passes_refs: bool) -> None:
         self.state = state = results._state
         self._column = results._column
-        self._snapshot = state.read_values.snapshot()
+        self._loaded = results._loaded
         self._passes_refs = passes_refs and not state.layout.is_cell
         self._indices: Sequence[int] | None = results._indices if state.layout.may_skip else None
         self.is_live = not state.has_ended
@@ -132,13 +130,10 @@ class Source:
         text = f"{layout.name} was stopped before this {layout.kind.words.element} had finished."
         return pack_system_error(RustRayError(text))
 
-    def _stored(self, index: int) -> object:
-        # This comes first, because the snapshot gets a value before it is replaced.
-        present = self.state.values[self._own(index)]
-        return self._snapshot.values.get(self._own(index), present)
-
     def loaded_value(self, index: int) -> object:
-        value = self.state.load(self._stored(index), self._own(index))
+        if self._own(index) in self._loaded:
+            return self._loaded[self._own(index)]
+        value = self.state.value(self._own(index))
         return value[self._column] if self.state.layout.is_cell else value
 
     def plain_values(self, indices: range) -> Sequence[object] | None:
@@ -150,8 +145,8 @@ class Source:
 
     def value(self, index: int) -> object:
         """Return a value, or a `PassedValue` for it."""
-        stored = self._stored(index)
-        if self._passes_refs and type(stored) is StoredValue:
+        stored = self.state.values[self._own(index)]
+        if self._passes_refs and type(stored) is StoredValue and not self._loaded:
             facts = _facts_of(stored)
             if facts is not None and not _names_local_module(facts.pickle):
                 return PassedValue(stored, facts)
@@ -171,9 +166,6 @@ class Source:
         if self._follower is not None:
             self._follower.consumed += ended
             state.update_pace()
-        if stored := self._snapshot.values:
-            for index in succeeded:
-                stored.pop(self._own(index), None)
         # In a notebook, `%rustray get` can still reach the values.
         if state.has_stored and self._indices is None and kernel_shell() is None:
             self._used += succeeded

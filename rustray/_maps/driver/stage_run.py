@@ -66,8 +66,9 @@ class StageRun(MapRun):
         if not self._has_started:
             self._has_started = True
             if any(source.is_live for source in inputs.sources):
-                # A cell server starts with a chunk.
-                self._owner.add(Chunk([], [], [], [], is_plain=True, first=0))
+                self._owner.add(
+                    Chunk([], [], [], [], is_plain=True, first=0)
+                )  # a cell server starts with a chunk
             for source in inputs.sources:
                 source.follow(self._owner.wake, lead=2 * inputs.group)
         broken = [source for source in inputs.sources if source.has_ended_early]

@@ -37,8 +37,9 @@ def end_gpu_batch(outcome: Outcome, *, keeps_tensors: bool) -> None:
     if (outcome.has_raised or outcome.errors) and cuda.is_broken():
         outcome.changed = ""
         if isinstance(outcome.remark, Refusal):
-            if len(outcome.values) > 1:
-                # The earlier values are unchecked, so they run again as after a crash.
+            if (
+                len(outcome.values) > 1
+            ):  # the earlier values are unchecked, so they run again as after a crash
                 raise Exit("", 1)
             outcome.remark = ""
     elif keeps_tensors:

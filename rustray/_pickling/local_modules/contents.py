@@ -85,7 +85,12 @@ def read_contents(value: object, new_hash: Callable[[], Hash] = fast_hash) -> Co
 def _is_record(cls: Any) -> bool:
     """Return whether this is a local class whose instances are compared by their fields, such as a dataclass."""
     layout = layout_of(cls)
-    return layout.is_local and layout.is_readable and not layout.has_own_pickle and layout.has_own_equality
+    return (
+        layout.is_local
+        and layout.is_readable
+        and not layout.has_own_pickle
+        and cls.__eq__ is not object.__eq__
+    )
 
 
 class _PlainPickler(pickle.Pickler):

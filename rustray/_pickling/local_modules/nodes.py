@@ -247,7 +247,7 @@ def read_state(value: Any, kind: Kind) -> ObjectState:
 def _read_object(value: Any) -> ObjectState:
     layout = layout_of(type(value))
     attributes = attributes_of(value)
-    if layout.names_in_hash:
+    if type(type(value).__hash__) is FunctionType:
         attributes = {
             name: part for name, part in attributes.items() if not _is_cached_hash(value, name, part)
         }
@@ -265,7 +265,7 @@ def _read_object(value: Any) -> ObjectState:
 
 def _is_cached_hash(owner: object, name: str, part: object) -> bool:
     """Return whether `__hash__` keeps its result here. It is wrong in a worker, where strings hash differently."""
-    if "hash" not in name or name not in layout_of(type(owner)).names_in_hash:
+    if "hash" not in name or name not in type(owner).__hash__.__code__.co_names:
         return False
     with contextlib.suppress(Exception):  # `__hash__` is the user's code
         return part is None or (type(part) is int and part == hash(owner))

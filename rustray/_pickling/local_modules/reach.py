@@ -65,17 +65,6 @@ class Reach:
             type(found) is FunctionType and found.__code__ == code for found in self._result[0].code.values()
         )
 
-    def may_use(self, module: str, name: str) -> bool:
-        """Return whether the code may call this global function of a module, or a method of this class."""
-        if self._result is None:
-            return True
-        functions = (code for code in self._result[0].code.values() if type(code) is FunctionType)
-        return any(
-            function.__globals__.get("__name__") == module
-            and function.__code__.co_qualname.partition(".")[0] == name
-            for function in functions
-        )
-
     def reached(self, classes: frozenset[type]) -> frozenset[type]:
         """Return those of the classes that the code may use."""
         if not classes or self._result is None:

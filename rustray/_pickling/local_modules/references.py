@@ -164,7 +164,7 @@ def _attributes_of_marker(node: ObjectNode) -> dict[str, object] | None:
     cls: Any = type(node.value)
     if cls is object:
         return {}
-    if node.kind is not Kind.OBJECT or layout_of(cls).has_own_equality or layout_of(cls).has_own_pickle:
+    if node.kind is not Kind.OBJECT or cls.__eq__ is not object.__eq__ or layout_of(cls).has_own_pickle:
         return None
     attributes = read_state(node.value, node.kind).attributes
     attributes.pop("__class__", None)

@@ -25,7 +25,7 @@ from functools import cache
 from typing import Any, ClassVar, NamedTuple
 
 from rustray._base.system.buffers import address_of
-from rustray._base.system.io_counters import uncounted_read
+from rustray._base.system.files import uncounted_read
 from rustray._base.system.mappings import MAX_MAPPINGS, is_unwritten, map_private, unmap
 
 MAX_VIEWS = MAX_MAPPINGS * 3 // 4

@@ -167,8 +167,9 @@ class Pause:
 
     def on_event(self, frame: FrameType, event: str) -> None:
         if self._anchor is None and self._lines_due and _is_own_coroutine(frame):
-            # The signal has come while the coroutine waited, so no stack showed it.
-            self._plan(stack_of(frame))
+            self._plan(
+                stack_of(frame)
+            )  # the signal has come while the coroutine waited, so no stack showed it
         if self._is_place(frame, event):
             self.wait(frame)
 

@@ -78,7 +78,6 @@ LOOPS = {
         "    return found\nrows = scan([2, 1, 0])"
     ),
     "named": "rows = []\nfor block in [2], [1, 0]:\n    for n in block:\n        rows.append(('old', 6 // n))",
-    "pool": "rows = []\nfor block in [2], [1, 0]:\n    for n in block:\n        rows.append(('old', 6 // n))",
     "named_in_function": (
         "def scan_block(block):\n    return [('old', slowly(6 // n)) for n in block]\n"
         "rows = []\nfor block in [2], [1, 0]:\n    rows += scan_block(block)"
@@ -102,7 +101,7 @@ LOOPS = {
         "    rows.append(('old', noise + 6 // n))"
     ),
 }
-NAMED = {"named": " n", "pool": " block n", "named_in_function": " n"}
+NAMED = {"named": " n", "named_in_function": " n"}
 CELLS = {
     name: f"%%remote --map{NAMED.get(name, '')} --name {name} --resume\n{loop}"
     for name, loop in LOOPS.items()
@@ -112,12 +111,6 @@ def fit(config):
     n = config.n
     return 'old', 6 // n
 rows = list(rustray.map(fit, [Config(2), Config(1), Config(0)], name="map", resume=True))
-"""
-CELLS["stage"] = """
-def divide(n):
-    return 'old', 6 // n
-numbers = rustray.map(int, ["2", "1", "0"], block=False)
-rows = list(rustray.map(divide, numbers, name="stage", resume=True))
 """
 FINISHED = [
     "%%remote --map --name finished_loop\nfits = []\nfor n in [1, 2]:\n    time.sleep(3)\n    fits.append(Model(n))",

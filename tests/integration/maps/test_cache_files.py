@@ -512,53 +512,6 @@ def test_an_import_does_not_hide_the_reads_of_compiled_code() -> None:
     assert run_program(IMPORTING, source, folder=Path.cwd()).split()[-2:] == ["computed", "True"]
 
 
-IN_BACKGROUND = """
-import pydoc, threading
-from rustray._base.system.io_counters import uncounted_read
-from rustray._client.session import current
-done = threading.Event()
-def tick():
-    if not done.is_set():
-        {read}
-        done.set()
-fd = ctypes.CDLL(None).open(pydoc.__file__.encode(), 0)
-current().on_tick.append(tick)
-done.wait()
-buffer = ctypes.create_string_buffer(80_000)
-c = ctypes.CDLL(None)
-c.read(c.open(b'../table%d' % x, 0), buffer, 80_000)
-"""
-
-
-@pytest.mark.linux
-@pytest.mark.parametrize("read", ["open(pydoc.__file__, 'rb').read()", "uncounted_read(fd, 80_000, 0)"])
-def test_our_background_thread_does_not_hide_the_reads_of_compiled_code(read: str) -> None:
-    Path("../table0").write_bytes(bytes(80_000))
-    printed = run_program(IMPORTING, IN_BACKGROUND.format(read=read), folder=Path.cwd())
-    assert printed.split()[-2:] == ["computed", "True"]
-
-
-KEEPING = """
-import ctypes, os, rustray
-
-def f(x):
-    c = ctypes.CDLL(None)
-    if x == 0:  # the later elements could get the data from a cache in compiled code
-        c.read(c.open(b"../table%d" % x, 0), ctypes.create_string_buffer(100_000), 100_000)
-    return os.urandom(8)
-
-rustray.init("local", num_cpus=1)
-first, again = (rustray.map(f, range(4), cache=True, max_concurrency=1) for _ in range(2))
-assert set(first).isdisjoint(again)
-"""
-
-
-@pytest.mark.linux
-def test_an_unseen_read_also_counts_for_the_later_batches_of_its_worker() -> None:
-    Path("../table0").write_bytes(bytes(100_000))
-    run_program(KEEPING, folder=Path.cwd())
-
-
 def test_a_program_in_the_import_of_a_library_does_not_count(tmp_path: Path) -> None:
     library = tmp_path / "site-packages"
     library.mkdir()

@@ -16,7 +16,7 @@ import rustray
 from rustray._base.model.runs import chains_of
 from rustray._base.wire.messages.queries import ListRuns
 from rustray._client.session import current
-from rustray._maps import progress, read_values
+from rustray._maps import progress
 from rustray._maps.records import Origin
 from rustray._maps.saved.lookup import map_values
 from rustray._values.encoding import StoredValue
@@ -152,20 +152,6 @@ def test_the_program_may_change_the_large_values_of_items() -> None:
     assert arrays[1][0] == 11 and [array[0] for array in arrays] == [10, 11, 12]
     assert rustray.map(np.max, arrays).items() == [(0, 10), (1, 11), (2, 12)]
     assert arrays.to_pandas()["value"][2][0] == 12
-
-
-def test_a_later_stage_gets_the_changes_up_to_its_start(gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(read_values, "KEPT_BYTES", 1)
-    arrays = rustray.map(array_of, range(6), block=False)
-    for array in arrays:
-        array += 10
-    slow = rustray.map(partial(slow_first, gate), range(6), block=False)
-    later = rustray.map(lambda array, _number: int(array[0]), arrays, slow, block=False)
-    for array in arrays:
-        array += 100
-    gate.open()
-    assert later.wait() == list(range(10, 16))
-    assert rustray.map(np.max, arrays) == list(range(110, 116))
 
 
 def test_a_stop_ends_the_later_stages(gate: Gate) -> None:

@@ -35,8 +35,9 @@ def test_the_error_of_a_task_shows_its_files_and_numbers_but_no_key() -> None:
         "('missing/f17.csv', 0.5, <str>, headers={'Authorization': <str>}, url='postgresql://db/lab')" in text
     )
     assert KEY not in text
-    # For %xmode Verbose.
-    assert f"key='{KEY}'" in plain_error(raised.value)._trace.sections[0].frames[-1].variables
+    assert (
+        f"key='{KEY}'" in plain_error(raised.value)._trace.sections[0].frames[-1].variables
+    )  # for %xmode Verbose
     assert KEY.encode() not in pickle.dumps(raised.value)
 
 

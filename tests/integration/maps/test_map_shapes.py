@@ -19,9 +19,7 @@ import pytest
 
 import rustray
 from rustray._maps.driver import inputs
-from rustray._maps.read_values import KEPT_BYTES
 from rustray._pickling import classes
-from rustray._values.encoding import StoredValue
 from rustray.errors import OptionError
 from tests.support import Gate, eventually, tick, ticks
 from tests.support.ssh_server import also_over_ssh
@@ -202,12 +200,9 @@ def test_a_refilled_array_of_a_batch_keeps_each_value() -> None:
 def test_large_values_of_a_background_map_stay_in_the_store() -> None:
     results = rustray.map(lambda x: np.full(30_000 * x, x), range(12), block=False)
     seen = [weakref.ref(array) for x, array in results.as_completed() if x and array[0] == x]
-    in_memory = sum(array.nbytes for one in seen if (array := one()) is not None)
-    largest = 8 * 30_000 * 11
-    assert len(seen) == 11 and in_memory <= KEPT_BYTES + 2 * largest  # of 16 MB
+    assert len(seen) == 11 and not any(one() is not None for one in seen)
     results[3][0] = -1
     expected = [30_000 * x * x for x in range(12)]
-    expected[3] -= 4
     for arrays in (results, results[:], pickle.loads(pickle.dumps(results)), results.to_pandas()["value"]):
         assert [array.sum() for array in arrays] == expected
 
@@ -246,9 +241,8 @@ def test_small_results_stay_in_the_store_when_there_are_many(monkeypatch: pytest
     results = rustray.map(lambda n: np.full(1000, n), range(100), block=False)
     assert sum(array[0] for _n, array in results.as_completed()) == 4950
     for array in results:
-        array[0] *= -1
-    assert {type(value) for value in results._state.values} == {StoredValue}
-    assert [-array[0] for array in results[::-1]] == list(range(100))[::-1]
+        array[0] = -1  # each access gives a copy
+    assert [array[0] for array in results[::-1]] == list(range(100))[::-1]
 
 
 def test_max_rate_also_limits_plain_functions() -> None:

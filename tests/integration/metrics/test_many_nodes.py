@@ -80,8 +80,9 @@ def test_round_trip_times_and_traffic_between_nodes(kept: list[Any]) -> None:
     nodes = sorted(query(queries.NodeSamples()))
     ref = rustray.put(np.ones(1 << 20))
     rustray.get([on(node).remote(ref) for node in nodes])
-    # Later tests compare these numbers.
-    eventually(lambda: work.functions().get("size", {}).get("finished") == len(nodes))
+    eventually(
+        lambda: work.functions().get("size", {}).get("finished") == len(nodes)
+    )  # later tests compare these numbers
     leader = query(queries.ListHeads())[0]["address"]
 
     def links() -> Any:

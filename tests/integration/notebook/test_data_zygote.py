@@ -104,18 +104,6 @@ def test_no_row_that_may_have_seen_a_change_is_written(notebook: Notebook, chang
     assert notebook.run("peek()").value == "31234"
 
 
-def test_each_iteration_that_undoes_the_change_of_the_one_before_is_refused(notebook: Notebook) -> None:
-    notebook.run("def flip(): records['id31234']['age'] *= -1")
-    shown = notebook.run("%%remote --map\nfor x in range(41):\n    call(flip), place(records)")
-    assert "The loop has changed `records`" in shown.text["stderr"]
-
-
-def test_iterations_that_do_not_fit_into_their_blind_batch_run_later(notebook: Notebook) -> None:
-    loop = "out = []\nfor x in range(60):\n    place(records)\n    out.append(records[f'id{x}']['age'])"
-    assert not notebook.run(f"%%remote --map\n{loop}").error
-    assert notebook.run("out == list(range(60))").value == "True"
-
-
 def test_a_copy_in_place_of_another_variable_is_refused(notebook: Notebook) -> None:
     notebook.run("def change(): records['id900'] = dict(first)")
     shown = notebook.run("%%remote --map\nout = []\nfor x in range(2):\n    out.append(call(change))")

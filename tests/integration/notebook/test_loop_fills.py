@@ -142,38 +142,3 @@ def test_harmless_state_of_a_module_passes(notebook, define, text):
     expected = define("module", text)
     shown = notebook.run(loop())
     assert value_of(notebook, "out") == expected, shown
-
-
-SCALER = """
-from sklearn.pipeline import make_pipeline
-from sklearn.preprocessing import StandardScaler
-_scaler = None
-def scaler(x):
-    global _scaler
-    if _scaler is None:
-        _scaler = {}
-    return _scaler
-def step(x):
-    meet()
-    return float({}[0, 0])
-"""
-
-
-@pytest.mark.parametrize(
-    ("load", "use", "is_right"),
-    [
-        ("StandardScaler().fit([[0], [x]])", "scaler(x).transform([[1]])", False),
-        (
-            "make_pipeline(StandardScaler())\n        _scaler.fit([[0], [x]])",
-            "scaler(x).transform([[1]])",
-            False,
-        ),
-        ("StandardScaler().fit([[0], [5]])", "scaler(x).transform([[x]])", True),
-        ("StandardScaler()", "scaler(x).fit([[0], [x]]).transform([[1]])", True),
-    ],
-)
-def test_workers_must_agree_on_an_estimator_that_is_fitted_once(notebook, define, load, use, is_right):
-    pytest.importorskip("sklearn")
-    expected = define("module", SCALER.format(load, use))
-    shown = notebook.run(loop())
-    assert value_of(notebook, "out") == expected if is_right else is_refused(shown), shown

@@ -91,14 +91,6 @@ def test_an_inner_loop_writes_its_results_in_the_order_of_a_set(
     assert run(notebook, f"{order} == list(words)") == "True"
 
 
-@pytest.mark.parametrize("magic", ["%%remote", "%%remote --map"])
-def test_ties_follow_the_order_of_a_set(notebook: Notebook, magic: str) -> None:
-    run(notebook, f"{RESET}\n{WORDS}")
-    ranked = "[(max(words, key=len), sorted(words, key=len)) for k in range(2)]"
-    run(notebook, f"{magic}\nout = {ranked}")
-    assert run(notebook, f"out == {ranked}") == "True"
-
-
 def test_yaml_writes_an_ordered_set(notebook: Notebook) -> None:
     pytest.importorskip("yaml")
     run(notebook, f"{RESET}\nimport rustray, yaml\n{WORDS}")

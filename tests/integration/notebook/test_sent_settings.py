@@ -110,30 +110,16 @@ work(0);""",
     assert "%%remote --setup" in notebook.run("%%remote\nnetworkx.path_graph(2)").text["stderr"]
 
 
-FORGET_SETTINGS = "from rustray._cells.code.library_settings import recorded\nrecorded.clear()"
-"""The tests share a kernel, where a setting that cannot be sent would block its library."""
-
-
-def test_a_local_module_makes_settings(notebook: Notebook, tmp_path: Path) -> None:
+def test_a_local_module_makes_settings_but_blocks_no_work(notebook: Notebook, tmp_path: Path) -> None:
     (tmp_path / "configuring.py").write_text(
-        "import networkx, socket\n"
-        "def configure():\n    networkx.of_module = 7\n"
-        "def connect():\n    with socket.socket() as connection:\n        networkx.connection = connection\n"
-        "def is_closed():\n    connect()\n    return networkx.connection.fileno() < 0\n"
+        "import msgspec, threading\n"
+        "def configure():\n    msgspec.of_module = 7\n    msgspec.lock_of_module = threading.Lock()\n"
     )
-    value(notebook, FORGET_SETTINGS)
-    value(notebook, f"import networkx, sys\nsys.path.append({str(tmp_path)!r})\nimport configuring")
+    value(notebook, f"import msgspec, sys\nsys.path.append({str(tmp_path)!r})\nimport configuring")
     value(notebook, "configuring.configure()")
-    value(notebook, "def look(_): return networkx.of_module\ntask = rustray.remote(look)")
+    value(notebook, "def look(_): return msgspec.of_module\ntask = rustray.remote(look)")
     assert assert_like_here(notebook) == "7"
-    value(notebook, "configuring.connect()")
-    remedy = "That line is in configuring.connect."
-    assert remedy in notebook.run("%%remote\nlook(0)").text["stderr"]
-    assert remedy in notebook.run("rustray.get(task.remote(0))").error
-    value(notebook, "def look(_): return configuring.is_closed()\ntask = rustray.remote(look)")
-    assert assert_like_here(notebook) == "True"
-    value(notebook, FORGET_SETTINGS)
-    value(notebook, "del networkx.of_module, networkx.connection, sys.modules['configuring'], sys.path[-1]")
+    value(notebook, "del msgspec.of_module, msgspec.lock_of_module, sys.modules['configuring'], sys.path[-1]")
 
 
 def test_the_cache_follows_a_setting_unless_the_work_makes_it(notebook: Notebook) -> None:

@@ -176,8 +176,9 @@ class TestReferences:
     def test_an_object_whose_ref_was_pickled_by_the_user_is_kept(self):
         import pickle
 
-        # RustRay cannot know when the pickle is deleted.
-        data = pickle.dumps(rustray.put({"kept": "forever"}))
+        data = pickle.dumps(
+            rustray.put({"kept": "forever"})
+        )  # RustRay cannot know when the pickle is deleted
         gc.collect()
         assert rustray.get(pickle.loads(data)) == {"kept": "forever"}
 

@@ -175,15 +175,15 @@ def emulate_sockets():
     def __init__(self, *arguments, **options):
         create(self, *arguments, **options)
         if self.family == socket.AF_UNIX:
-            # Linux doubles the number.
-            self.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER // 2)
+            self.setsockopt(
+                socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER // 2
+            )  # Linux doubles the number
 
     def getsockopt(self, level, option, *size):
         if (level, option) == (
             0,
             1,
-        ) and self.family == socket.AF_UNIX:
-            # LOCAL_PEERCRED gives a struct xucred.
+        ) and self.family == socket.AF_UNIX:  # LOCAL_PEERCRED gives a struct xucred
             uid = struct.unpack("3i", get_option(self, socket.SOL_SOCKET, vars(socket)["SO_PEERCRED"], 12))[1]
             return struct.pack("II", 0, uid).ljust(76, b"\0")
         return get_option(self, level, option, *size)

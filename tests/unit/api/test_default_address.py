@@ -40,5 +40,6 @@ def test_a_warning_if_the_preferred_cluster_is_not_running(monkeypatch: pytest.M
     with pytest.warns(UserWarning, match="'gone' in RUSTRAY_ADDRESS is not running. Using 'newest'"):
         assert _default_address(None, needs_new_cluster=False) == "newest"
     monkeypatch.setattr(registry, "default_cluster", lambda: "")
-    # The error of init() then contains this name.
-    assert _default_address(None, needs_new_cluster=False) == "gone"
+    assert (
+        _default_address(None, needs_new_cluster=False) == "gone"
+    )  # the error of init() then contains this name

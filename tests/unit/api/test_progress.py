@@ -137,8 +137,9 @@ def test_a_terminal_shows_one_line_for_each_bar_at_the_bottom() -> None:
     assert block.take("b", "b 1", over=False, columns=80) == f"{up}a 1\nb 1\n"
     assert block.take("a", "a 2", over=False, columns=80) == f"{up}{up}a 2\nb 1\n"
     assert block.erase() + "printed\n" + block.draw(80) == f"{up}{up}printed\na 2\nb 1\n"
-    # The closed bar stays above the moving ones.
-    assert block.take("a", "a end", over=True, columns=80) == f"{up}{up}a end\nb 1\n"
+    assert (
+        block.take("a", "a end", over=True, columns=80) == f"{up}{up}a end\nb 1\n"
+    )  # the closed bar stays above the moving ones
     assert block.take("b", "x" * 200, over=True, columns=10) == f"{up}{'x' * 8}…\n"
     assert not block and block.erase() == ""
 

@@ -85,7 +85,6 @@ def test_a_sequence_needs_the_order(cell: str, tmp_path: Path) -> None:
         "for word in list(words): total += len(word)",
         "for word in words: found[word].append(1)",
         "for word in words: n += 1; found[word] = len(word)",
-        "name.endswith(tuple(words))",
         "df[df.word.isin(list(words))]",
         "of_local(), of_argument(words, names)",
         "words = ['c']\nlist(words)",
@@ -101,12 +100,9 @@ def test_other_code_does_not(cell: str, tmp_path: Path) -> None:
         ("{word: len(word) for word in words}", ["words"]),
         ("for word in words: table[label][word] = 1", ["words"]),
         ("dict.fromkeys(config['words'])", ["words"]),
-        ("max(words, key=len)", ["words"]),
-        ("sorted((word for word in words), key=len)", ["words"]),
-        ("max(words), sorted(words), max(words, single, key=len)", []),
         ("for word in words: table[0] += len(word)", []),
         ("{word: 1 for word in sorted(words)}", []),
     ],
 )
-def test_keys_and_ties_get_the_order_too(cell: str, expected: list[str], tmp_path: Path) -> None:
+def test_the_keys_of_a_dict_get_the_order_too(cell: str, expected: list[str], tmp_path: Path) -> None:
     assert ordered(cell, tmp_path, with_positions=False) == expected

@@ -2,9 +2,7 @@
 
 import decimal
 import random
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pathspec
@@ -292,36 +290,3 @@ def test_our_own_files_are_no_data(monkeypatch: pytest.MonkeyPatch) -> None:
     assert Paths().stamp(entry).value == before
     write({"scratch/runs/first.csv": "2"})
     assert Paths().stamp(entry).value != before
-
-
-@pytest.mark.parametrize(
-    ("result", "ignore", "is_different"),
-    [
-        ("[x.count(word) for word in words]", None, True),
-        ("[x.count(word) for word in words]", "words", False),
-        ("[x.count(word) for word in sorted(words)]", None, False),
-        ("x in words, x.endswith(tuple(words))", None, False),
-        ("{word: x.count(word) for word in words}, max(words, key=x.count)", None, False),
-    ],
-)
-def test_the_order_of_a_set_counts_if_it_gives_positions(
-    result: str, ignore: str | None, is_different: bool, tmp_path: Path
-) -> None:
-    def of_order(members: list[int]) -> Fingerprint:
-        (file := tmp_path / "program.py").write_text(f"def f(x): return {result}")
-        variables: dict[str, Any] = {"__name__": "__main__", "words": set(members)}
-        exec(compile(file.read_text(), file, "exec"), variables)
-        assert list(variables["words"]) == members
-        subject = Subject("f", variables["f"], ignore=Ignore.of(ignore))
-        return Fingerprint(subject, TaskOptions.build({"cache": True}), {})
-
-    before, now = of_order([0, 8]), of_order([8, 0])
-    assert (before.digest != now.digest) is is_different
-    assert (now.compare(before.variables).state is not State.SAME) is is_different
-    assert of_order([8, 0]).digest == now.digest
-
-
-def test_a_mock_in_a_local_module_does_not_grow_while_it_is_hashed() -> None:
-    lab = "from unittest.mock import MagicMock\nclient = MagicMock()\ndef lookup(x): return client.get(x)"
-    fingerprint(USES_LAB, lab=lab)
-    assert not sys.modules["lab"].client._mock_children

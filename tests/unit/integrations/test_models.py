@@ -10,7 +10,7 @@ import pytest
 from rustray._integrations.settings.cell_settings import read_settings, use_settings
 from rustray._pickling import deserialize, serialize
 from rustray._values.digests import digest
-from rustray.errors import DeserializationError, SerializationError
+from rustray.errors import SerializationError
 from tests.support import in_own_process
 
 
@@ -148,37 +148,6 @@ def test_frozen_parts_of_a_keras_model_stay_frozen() -> None:
         back = sent(model)
         assert flags(back) == flags(model)
         assert len(back.trainable_weights) == len(model.trainable_weights)
-
-
-@pytest.mark.slow
-@in_own_process("jax")
-def test_a_keras_model_with_a_later_layer_arrives_whole_or_raises() -> None:
-    os.environ["KERAS_BACKEND"] = "jax"
-    import keras
-    import numpy as np
-
-    class Net(keras.Model):
-        def __init__(self, **options: Any) -> None:
-            super().__init__(**options)
-            self.first, self.norm = keras.layers.Dense(2), keras.layers.BatchNormalization()
-
-        def call(self, x: Any) -> Any:
-            return self.norm(self.first(x))
-
-    def with_later(layer: Any) -> Any:
-        model = Net()
-        layer.build((1, 2))
-        model.later = layer
-        model(np.ones((1, 2)))
-        return model
-
-    model = with_later(keras.layers.Dropout(0.1))
-    model.first.bias.trainable = False
-    assert [part.trainable for part in sent(model).weights] == [part.trainable for part in model.weights]
-    model.first.trainable = False
-    for incomplete in model, with_later(keras.layers.Dense(1)):
-        with pytest.raises(DeserializationError, match="Create all its layers"):
-            sent(incomplete)
 
 
 @pytest.mark.slow

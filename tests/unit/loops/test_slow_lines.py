@@ -71,21 +71,6 @@ def test_a_loop_in_a_function_is_advised_unless_it_ignores_its_inputs(body: str,
     assert bool(Names(statements, OPTIONS, Variables({}, {})).line_with(["fold"])) == is_advised
 
 
-@pytest.mark.parametrize(("test", "is_advised"), [("trial.should_prune()", False), ("loss < 0", True)])
-def test_a_loop_is_not_advised_if_an_object_ends_it_early(test: str, is_advised: bool) -> None:
-    cell = f"""
-def objective(trial):
-    for step in range(9):
-        loss = train(step)
-        trial.report(loss, step)
-        if {test}:
-            raise Pruned
-for _ in range(4):
-    objective(study.ask())
-"""
-    assert bool(Names(ast.parse(cell).body, OPTIONS, Variables({}, {})).line_with(["step"])) == is_advised
-
-
 @pytest.mark.parametrize(
     ("end", "is_advised"),
     [("return np.mean(out), np.std(out)", True), ("np.seterr('raise')", False), ("return np.seed(1)", False)],

@@ -68,8 +68,9 @@ def test_equivalents_exist_and_accept_their_arguments(code: str) -> None:
     for call in body.elts if isinstance(body, ast.Tuple) else [body]:
         assert isinstance(call, ast.Call)
         if isinstance(call.func, ast.Attribute) and isinstance(call.func.value, ast.Call):
-            # What find() returns.
-            kind = rustray.Workspace if "Workspace" in code else rustray.clusters.Cluster
+            kind = (
+                rustray.Workspace if "Workspace" in code else rustray.clusters.Cluster
+            )  # what find() returns
             assert hasattr(kind, call.func.attr)
             continue
         function = eval(compile(ast.Expression(call.func), code, "eval"), names)

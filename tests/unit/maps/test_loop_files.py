@@ -92,9 +92,6 @@ RIGHT = {
     "a pattern for own names": "Path(f'out/{i}_{len(glob.glob(f\"out/{i}_*\"))}').touch()",
     "an own folder": "os.mkdir(f'out/{i}')\nPath(f'out/{i}/{len(os.listdir(f\"out/{i}\"))}').touch()",
     "a free own name": "n = 0\nwhile os.path.exists(f'out/{i}_{n}'): n += 1\nPath(f'out/{i}_{n}').touch()",
-    "a wait for another iteration": (
-        "while os.path.exists('busy'): pass\nPath(f'out/{i}').touch()\nif i == 2: os.mkdir('busy'); os.rmdir('busy')"
-    ),
     "a common folder": "for n in 'ab':\n    if os.path.isdir(n): continue\n    os.mkdir(n)",
     "a folder in a while loop": (
         "names = ['a']\nwhile names:\n    if os.path.exists(n := names.pop()): continue\n    os.mkdir(n)"
@@ -142,7 +139,6 @@ OTHER_VALUES = "from other values"
         ("with open('t', 'a+') as f: f.seek(0); print(len(f.readlines()), file=f)", ORDER),
         ("with open('t', 'a+') as f: print(f.read(), file=f)", ORDER),
         ("n = 0\nwhile os.path.exists(f'out/{n}'): n += 1\nos.mkdir(f'out/{n}')", LISTED),
-        ("n = 0\nwhile os.path.exists(f'out/{n}.txt'): n += 1\nif i == 1: Path('out/0.txt').touch()", LISTED),
         ("n = 0\nwhile (new := Path('out', str(n))).is_dir():\n    n += 1\nnew.mkdir()", LISTED),
         ("n = os.path.exists('t')\nwith open('t', 'a') as f: print(n, file=f)", ORDER),
         ("with open('t', 'a', encoding='utf-8-sig') as f: print(i, file=f)", ORDER),

@@ -1,12 +1,11 @@
 """The decisions about batches."""
 
 import itertools
-import math
 import random
 
 import pytest
 
-from rustray._maps.plan import FIRST_ELEMENTS, MAX_BATCH, MAX_BLIND_BATCH, Batch, Plan
+from rustray._maps.plan import FIRST_ELEMENTS, MAX_BATCH, Batch, Plan
 
 
 def warm(count: int, element_s: float = 1e-4, may_batch: bool = True) -> Plan[str]:
@@ -62,39 +61,6 @@ def sizes_with_a_slow_check(count: int) -> list[int]:
 def test_a_slow_check_gives_each_worker_one_batch_of_a_short_map_but_a_long_map_still_has_a_tail() -> None:
     assert sizes_with_a_slow_check(240) == [120, 119]
     assert sizes_with_a_slow_check(2400)[-4:] == [150, 75, 37, 37]
-
-
-def first_batches(count: int, workers: int, *, has_large_containers: bool = True) -> list[Batch[str]]:
-    plan = Plan[str](True, True, slots=workers)
-    plan.check_s = None
-    plan.has_large_containers = has_large_containers
-    plan.add("chunk", count)
-    return list(iter(lambda: plan.next_batch(0), None))
-
-
-@pytest.mark.parametrize(
-    ("count", "workers", "sizes"),
-    [
-        (240, 2, [1, 119, 120]),
-        (7, 4, [1, 1, 1, 2, 2]),
-        (3, 16, [1, 1, 1]),
-        (10**6, 2, [1, MAX_BLIND_BATCH, MAX_BLIND_BATCH]),
-    ],
-)
-def test_with_large_containers_only_the_first_batch_measures_the_speed(count, workers, sizes) -> None:
-    first, *blind = batches = first_batches(count, workers)
-    assert [batch.size for batch in batches] == sizes
-    assert first.seconds == 0 and all(batch.seconds == math.inf for batch in blind)
-
-
-def test_other_large_variables_begin_with_single_elements() -> None:
-    assert [batch.size for batch in first_batches(240, 2, has_large_containers=False)] == [1, 1, 1]
-
-
-def test_a_worker_gets_no_less_work_than_its_check_costs() -> None:
-    plan = warm(41, element_s=0.0625)
-    plan.check_s = 0.5
-    assert [batch.size for batch in iter(lambda: plan.next_batch(16), None)] == [8] * 5
 
 
 def test_batches_grow_when_no_further_worker_arrives_and_shrink_towards_the_end() -> None:

@@ -105,8 +105,9 @@ def session(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Session
     ours, theirs = socket.socketpair()
     made = Session(NodeBackend(ours))
     monkeypatch.setattr(run_module, "current_or_none", lambda: made)
-    # A slow hash would take a report from the owner's script.
-    monkeypatch.setattr(needless, "ASK_S", math.inf)
+    monkeypatch.setattr(
+        needless, "ASK_S", math.inf
+    )  # a slow hash would take a report from the owner's script
     with ours, theirs:
         yield made
 
@@ -332,22 +333,6 @@ def test_a_dead_owner_leaves_the_received_values(session: Session) -> None:
     assert raised.value.results[:2] == [0, 1]
     assert raised.value.__notes__[0] == "fit could not be stopped: The cell server has died."
     assert "resume" not in raised.value.__notes__[-1]  # nobody has confirmed that the values are saved
-
-
-@pytest.mark.parametrize("call", ["settle", "drop_results", "conclude"])
-def test_a_stop_during_the_last_calls_to_the_owner_still_ends_the_state(
-    session: Session, monkeypatch: pytest.MonkeyPatch, call: str
-) -> None:
-    def press(*_arguments: object) -> None:
-        raise KeyboardInterrupt
-
-    owner = ScriptedOwner(finished(range(4), Status.DONE))
-    monkeypatch.setattr(owner, call, press)
-    run = new_run(session, owner)
-    run.state.note("Only a map with a note or an error has a conclusion.")
-    with pytest.raises(KeyboardInterrupt):
-        run.run()
-    assert run.state.has_ended
 
 
 def test_a_lost_node_is_not_asked_to_stop(session: Session) -> None:

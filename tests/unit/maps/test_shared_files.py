@@ -15,7 +15,6 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from rustray._base.system.files import devices_with_access_times
 from rustray._fingerprints.files.events import observe_tables
 from rustray._fingerprints.files.observer import BatchFiles, Observer
 from rustray._fingerprints.files.stamps import FINE_TICK_S
@@ -151,14 +150,12 @@ SOLVER = "time.sleep(0.011); os.system(f'sh solver.sh {i} > /dev/null')"
     "script",
     [
         "echo $1 > work.tmp; cat work.tmp",
-        "#!/bin/sh\n# Don't edit\necho $1 >work.tmp  # the input\nwc -l <work.tmp",
+        "#!/bin/sh\n# Don't edit\necho $1 >work.tmp  # the input\nwc -c <work.tmp",
         "cat > work.tmp <<END\n$1\nEND\necho $(cat work.tmp)",
     ],
 )
 @pytest.mark.parametrize("kind", [LOOP, MAP])
 def test_the_scratch_file_of_a_shell_script(script: str, kind: MapKind) -> None:
-    if os.stat(".").st_dev not in devices_with_access_times():
-        pytest.skip("this file system does not record reads")
     Path("solver.sh").write_text(script)
     status, notes = run(SOLVER, kind)
     assert status is Status.REFUSED and "the file work.tmp" in notes
@@ -173,16 +170,13 @@ def test_the_scratch_file_of_a_shell_script(script: str, kind: MapKind) -> None:
         "echo start > work.tmp; echo end >> work.tmp; echo see work.tmp",
         "echo $1 2> work.tmp || cat work.tmp",
         "if [ ! -f index ]; then echo 1 > index; fi; cat index",
-        "echo start > work.tmp\nif [ $1 = never ]; then cat work.tmp; fi",
-        "echo $1 > work.tmp; ls -l work.tmp",
         "true || flock 9; echo $1 > work.tmp; cat work.tmp",
     ],
 )
-@pytest.mark.parametrize("kind", [LOOP, MAP])
-def test_other_files_of_a_shell_script_are_allowed(script: str, kind: MapKind) -> None:
+def test_other_files_of_a_shell_script_are_allowed(script: str) -> None:
     write("work.tmp")
     Path("solver.sh").write_text(script)
-    assert run(SOLVER, kind) == (Status.DONE, "")
+    assert run(SOLVER) == (Status.DONE, "")
 
 
 def test_a_hidden_file_needs_its_order_only_if_an_iteration_reads_it() -> None:

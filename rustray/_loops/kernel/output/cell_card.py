@@ -96,8 +96,9 @@ class CellCards:
             outcome = "lost"
         elif is_interrupt or latest.is_cut_short:
             outcome = "stopped"
-        # Its execution has reported it.
-        is_known = latest.has_failed and (latest.errors or latest.is_cut_short)
+        is_known = latest.has_failed and (
+            latest.errors or latest.is_cut_short
+        )  # its execution has reported it
         failures = [] if is_known else failures_of(error)
         if is_interrupt and (is_restarting() if latest.stopped else is_restart()):
             card.close(None)  # the cell server reports the loss of this kernel, after the last execution

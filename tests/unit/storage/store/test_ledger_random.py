@@ -206,8 +206,9 @@ class Process:
             oid = self.node.random.choice(sorted(self.refs))
             if oid in self.wants:
                 return
-            if self.node.random.random() < 0.8:
-                # Otherwise a task still reads an argument that it does not hold.
+            if (
+                self.node.random.random() < 0.8
+            ):  # otherwise a task still reads an argument that it does not hold
                 self.unread_all(oid)
             self.send("release", [oid] * self.refs.pop(oid))
 
